@@ -16,7 +16,6 @@ from proconsul.envoy.assembly import Assembly
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.mesh_gateway import MeshGatewaySnapshot, mesh_gateway_resources
 from proconsul.testing.ports import free_port
-from proconsul.util.steps import run_to_completion
 
 pytestmark = pytest.mark.peer
 
@@ -30,7 +29,7 @@ def test_command_becomes_envoy_and_hides_the_token(tmp_path: Path) -> None:
         port = free_port("127.0.23.1")
         bind = Bind("default", "127.0.23.1", port)
         snapshot = MeshGatewaySnapshot("dc1", "consul", "t.consul", (bind,))
-        source.set("gw", run_to_completion(mesh_gateway_resources(snapshot, Assembly())))
+        source.set("gw", mesh_gateway_resources(snapshot, Assembly()))
         argv = [
             *(sys.executable, "-c", "from proconsul.cli.main import main; main()"),
             *("connect", "envoy", "-proxy-id=gw", "-no-central-config", "-token", "top-secret"),

@@ -43,7 +43,6 @@ from proconsul.envoy.mesh_gateway import (
 from proconsul.envoy.resources import LISTENER, ResourceSet
 from proconsul.interfaces.xds.server import XdsServer
 from proconsul.testing.ports import free_port
-from proconsul.util.steps import run_to_completion
 
 pytestmark = pytest.mark.peer
 TRUST = "11111111-2222-3333-4444-555555555555.consul"
@@ -88,7 +87,7 @@ class World:
     def set(self, snapshot: MeshGatewaySnapshot) -> None:
         self.source.set(
             f"gw-{snapshot.datacenter}",
-            run_to_completion(mesh_gateway_resources(snapshot, Assembly())),
+            mesh_gateway_resources(snapshot, Assembly()),
         )
 
     async def dial(self, name: str) -> Client:
@@ -223,7 +222,7 @@ def test_refused_configuration_is_logged_once_and_changes_nothing(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     def broken(snapshot: MeshGatewaySnapshot) -> ResourceSet:
-        good = run_to_completion(mesh_gateway_resources(snapshot, Assembly()))
+        good = mesh_gateway_resources(snapshot, Assembly())
         listeners = {
             name: dataclasses.replace(resource, version="broken", body=resource.body[:-4])
             for name, resource in good.of_type(LISTENER).items()

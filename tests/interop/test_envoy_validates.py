@@ -35,7 +35,6 @@ from proconsul.envoy.terminating_gateway import (
 from proconsul.envoy.tls import Leaf, Trust
 from proconsul.envoy.upstreams import Target, Upstream
 from proconsul.testing.certs import TestAuthority
-from proconsul.util.steps import run_to_completion
 
 pytestmark = pytest.mark.peer
 
@@ -52,10 +51,7 @@ def test_a_mesh_gateways_resources_are_valid(tmp_path: Path) -> None:
         services=(LocalService("web", (address,), subset="v1"), LocalService("empty", ())),
         wan_federation=True,
     )
-    assert (
-        validation_errors(run_to_completion(mesh_gateway_resources(snapshot, Assembly())), tmp_path)
-        == ""
-    )
+    assert validation_errors(mesh_gateway_resources(snapshot, Assembly()), tmp_path) == ""
 
 
 def upstream_of(protocol: str, *, through_gateways: bool) -> Upstream:
@@ -117,8 +113,8 @@ def test_sidecars_and_the_other_gateways_get_valid_resources(tmp_path: Path, pro
         (ingress_gateway_resources, ingress),
         (terminating_gateway_resources, terminating),
     ):
-        resources = run_to_completion(make(snapshot, Assembly()))
-        assert resources == run_to_completion(make(snapshot, Assembly()))
+        resources = make(snapshot, Assembly())
+        assert resources == make(snapshot, Assembly())
         assert resources.problems == ()
         assert validation_errors(resources, tmp_path) == ""
 

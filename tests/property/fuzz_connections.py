@@ -19,7 +19,6 @@ from proconsul.net.stream import StreamError, memory_pair
 from proconsul.raft.transport import Transport
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import WireError
-from proconsul.util.steps import run_to_completion
 from proconsul.wire import raft
 
 _SOURCE = ("127.0.0.9", 7946)
@@ -147,13 +146,13 @@ def connections() -> list[Target]:
 
 def _xds() -> Target:
     from proconsul.envoy.resources import CLUSTER, ENDPOINT
-    from proconsul.interfaces.xds.requests import discovery_pb2, request_steps
+    from proconsul.interfaces.xds.requests import decode_request, discovery_pb2
     from proconsul.interfaces.xds.subscriptions import Subscriptions
 
     def run(data: bytes) -> None:
         subscriptions = Subscriptions()
         for _ in range(2):
-            subscriptions.handle(run_to_completion(request_steps(data))[1])
+            subscriptions.handle(decode_request(data)[1])
             subscriptions.poll(1.0)
 
     messages = [

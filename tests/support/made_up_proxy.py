@@ -20,7 +20,6 @@ from proconsul.envoy.clusters import new_cluster, socket_address, with_endpoints
 from proconsul.envoy.endpoints import Endpoint, Priority
 from proconsul.envoy.resources import Resource, ResourceSet, packed
 from proconsul.testing.certs import CertificateFiles
-from proconsul.util.steps import run_to_completion
 
 NAME = "entrance"
 """Of the listener, its routes and its certificate."""
@@ -38,7 +37,7 @@ def https_proxy(
             Resource.of(NAME, _listener(address)),
             Resource.of(NAME, _routes(backend)),
             Resource.of(NAME, _secret(files)),
-            *run_to_completion(with_endpoints(new_cluster(backend, 1.0), (Priority((endpoint,)),))),
+            *with_endpoints(new_cluster(backend, 1.0), (Priority((endpoint,)),)),
         ]
     )
 

@@ -9,57 +9,34 @@ One change often concerns many proxies of an agent. They share the parts that ha
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Hashable, Iterator
-from typing import Any, NamedTuple, TypeAlias, TypeVar, TypeVarTuple
+from collections.abc import Callable, Hashable, Iterable
+from dataclasses import dataclass
+from typing import Any, TypeAlias, TypeVar, TypeVarTuple
 from weakref import WeakValueDictionary
 
-from proconsul.envoy.encoding import RESOURCE_BYTES_MAX, TooLargeError
-from proconsul.envoy.resources import Resource, ResourceSet
-from proconsul.util.steps import Steps, mapped, ordered
+from proconsul.envoy.resources import (
+    RESOURCE_BYTES_MAX,
+    Resource,
+    ResourceSet,
+    TooLargeError,
+)
 
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
-Part: TypeAlias = Iterator[Resource | None]
-"""Yields resources, and None wherever else the computation may be interrupted."""
-PartWith: TypeAlias = Generator[Resource | None, None, T]
-"""A part that also returns a value, from which other parts are made."""
+Part: TypeAlias = Iterable[Resource]
 
 
-class _Computation:
-    """The computation of a part. Every proxy that needs it may advance it, so none waits for another."""
+@dataclass(slots=True, weakref_slot=True)
+class _Result:
+    """The result of a part's function for `arguments`. It never changes, so threads may share it."""
 
-    __slots__ = ("__weakref__", "arguments", "error", "resources", "rest", "value")
-
-    def __init__(self, arguments: tuple[Any, ...], part: Part) -> None:
-        self.arguments = arguments
-        self.rest: Part | None = part
-        """None once the computation has ended."""
-        self.resources: list[Resource] = []
-        self.value: Any = None
-        self.error: Exception | None = None
-
-    def complete(self) -> Steps[None]:
-        """Runs the remaining steps."""
-        while self.rest is not None:
-            try:
-                if (resource := next(self.rest)) is not None:
-                    self.resources.append(resource)
-            except StopIteration as done:
-                self.rest, self.value = None, done.value
-            except Exception as error:  # noqa: BLE001 - every proxy that needs the part gets the error
-                self.rest, self.resources, self.error = None, [], error
-            yield
+    arguments: tuple[Any, ...]
+    value: Any = None
+    error: str | None = None
 
 
-class _Group(NamedTuple):
-    """The value of a part that consists of other parts."""
-
-    parts: dict[Hashable, _Computation]
-    problems: list[str]
-
-
-SharedParts: TypeAlias = WeakValueDictionary[Hashable, _Computation]
-"""The newest computation for each key, as long as a proxy uses it."""
+SharedParts: TypeAlias = WeakValueDictionary[Hashable, _Result]
+"""The newest result for each key, as long as a proxy uses it."""
 
 
 class Assembly:
@@ -67,107 +44,99 @@ class Assembly:
 
     def __init__(self, shared: SharedParts | None = None) -> None:
         self._shared = SharedParts() if shared is None else shared
-        self._previous: dict[Hashable, _Computation] = {}
-        self._parts: dict[Hashable, _Computation] = {}
+        self._previous: dict[Hashable, _Result] = {}
+        self.parts: dict[Hashable, _Result] = {}
         """By the function and the name of each part."""
-        self._by_type: dict[str, dict[str, Resource]] = {}
-        self._problems: list[str] = []
+        self.resources: list[Resource] = []
+        """The resources so far. Of two with the same type and name, the first stays."""
+        self.problems: list[str] = []
 
-    def add(
-        self, name: str, make: Callable[[*Arguments], Part], *arguments: *Arguments
-    ) -> Steps[bool]:
-        """Adds the resources of `make(*arguments)`, and returns True if there are any.
-
-        Of two with the same type and name, the first stays.
-        """
-        part = self._previous.pop((make, name), None)
-        if part is None or part.arguments != arguments:
-            part = _Computation(arguments, make(*arguments))
-            yield from part.complete()
-        self._include(name, make, part)
-        yield
-        return bool(part.resources)
+    def add(self, name: str, make: Callable[[*Arguments], Part], *arguments: *Arguments) -> bool:
+        """Adds the resources of `make(*arguments)`, and returns True if there are any."""
+        resources = self._cached(name, None, make, arguments, lambda: list(make(*arguments)))
+        self.resources += resources or ()
+        return bool(resources)
 
     def share(
-        self,
-        name: str,
-        key: Hashable,
-        make: Callable[[*Arguments], PartWith[T]],
-        *arguments: *Arguments,
-    ) -> Steps[T | None]:
-        """Adds a part that other proxies may have, too. Returns its value, or None if it is left out.
+        self, name: str, key: Hashable, make: Callable[[*Arguments], T], *arguments: *Arguments
+    ) -> T | None:
+        """Returns `make(*arguments)`, a value from which other parts are made, or None if that fails.
 
-        `key` finds another proxy's part, which is used if the arguments are equal. Do not change the value.
+        `key` finds another proxy's value, which is used if the arguments are equal. Do not change the value.
         """
-        part = yield from self._shared_part(name, key, make, arguments, make(*arguments))
-        value: T | None = part.value
-        return value
+        return self._cached(name, key, make, arguments, lambda: make(*arguments))
 
     def share_group(
         self,
         name: str,
         key: Hashable,
-        fill: Callable[[Assembly, *Arguments], Steps[None]],
+        fill: Callable[[Assembly, *Arguments], None],
         *arguments: *Arguments,
-    ) -> Steps[None]:
+    ) -> None:
         """Adds the parts that `fill` adds to an assembly, and shares them as a single part."""
         before = self._previous.get((fill, name))
 
-        def group() -> PartWith[_Group]:
+        def build() -> Assembly:
             inner = Assembly(self._shared)
-            inner._previous = dict(before.value.parts) if before and before.value else {}
-            yield from fill(inner, *arguments)
-            for resources in inner._by_type.values():
-                yield from resources.values()
-            return _Group(inner._parts, inner._problems)
+            inner._previous = before.value.parts if before and before.value else {}
+            fill(inner, *arguments)
+            inner._previous = {}
+            return inner
 
-        if filled := (yield from self._shared_part(name, key, fill, arguments, group())).value:
-            self._problems += filled.problems
+        if group := self._cached(name, key, fill, arguments, build):
+            self.resources += group.resources
+            self.problems += group.problems
 
     def leave_out(self, name: str, reason: object) -> None:
         """Notes for the log why something is missing."""
-        self._problems.append(f"{name} is left out: {reason}")
+        self.problems.append(f"{name} is left out: {reason}")
 
-    def fitting(self, by_service: dict[str, list[bytes]]) -> Steps[list[bytes]]:
-        """Returns the pieces of a resource that several services share.
+    def fit(self, by_service: dict[str, list[bytes]]) -> list[bytes]:
+        """Returns the encoded messages of a resource that several services share.
 
         If they are too large together, the largest services are left out, so that the others still work.
         """
-        sizes = yield from mapped(by_service, lambda name: (sum(map(len, by_service[name])), name))
-        total, left_out = 0, set()
-        for size, name in (yield from ordered(sizes)):
+        total, kept = 0, dict(by_service)
+        for size, name in sorted((sum(map(len, kept[name])), name) for name in kept):
             total += size
             if total > RESOURCE_BYTES_MAX:
-                left_out.add(name)
+                del kept[name]
                 self.leave_out(name, TooLargeError())
-        return [piece for name in by_service if name not in left_out for piece in by_service[name]]
-
-    def _shared_part(
-        self, name: str, key: Hashable, make: Hashable, arguments: tuple[Any, ...], anew: Part
-    ) -> Steps[_Computation]:
-        """`anew` runs only if neither this proxy nor another one has the part."""
-        part = self._previous.pop((make, name), None)
-        if part is None or part.arguments != arguments:
-            part = self._shared.get((make, key))
-            if part is None or part.arguments != arguments:
-                part = self._shared[make, key] = _Computation(arguments, anew)
-            yield from part.complete()
-        self._include(name, make, part)
-        yield
-        return part
-
-    def _include(self, name: str, make: Hashable, part: _Computation) -> None:
-        if part.error is not None:
-            # Protobuf raises ValueError, too, for values that do not fit. Other errors need their type.
-            self.leave_out(
-                name, part.error if isinstance(part.error, ValueError) else repr(part.error)
-            )
-        self._parts[make, name] = part
-        for resource in part.resources:
-            self._by_type.setdefault(resource.type_url, {}).setdefault(resource.name, resource)
+        return [message for messages in kept.values() for message in messages]
 
     def finish(self) -> ResourceSet:
         """Returns everything that was added since the last call."""
-        resources = ResourceSet(self._by_type, tuple(dict.fromkeys(self._problems)))
-        self._previous, self._parts, self._by_type, self._problems = self._parts, {}, {}, []
-        return resources
+        result = ResourceSet.of(self.resources, tuple(dict.fromkeys(self.problems)))
+        self._previous, self.parts, self.resources, self.problems = self.parts, {}, [], []
+        return result
+
+    def _cached(
+        self,
+        name: str,
+        key: Hashable,
+        make: Hashable,
+        arguments: tuple[Any, ...],
+        build: Callable[[], T],
+    ) -> T | None:
+        """Calls `build` unless this proxy has its result, or another one has shared it under `key`."""
+        part = self._previous.get((make, name))
+        if part is None or part.arguments != arguments:
+            part = None if key is None else self._shared.get((make, key))
+            if part is None or part.arguments != arguments:
+                part = _attempt(build, arguments)
+                if key is not None:
+                    self._shared[make, key] = part
+        if part.error is not None:
+            self.leave_out(name, part.error)
+        self.parts[make, name] = part
+        value: T | None = part.value
+        return value
+
+
+def _attempt(build: Callable[[], object], arguments: tuple[Any, ...]) -> _Result:
+    try:
+        return _Result(arguments, build())
+    except ValueError as error:  # protobuf raises it, too, for values that do not fit
+        return _Result(arguments, error=str(error))
+    except Exception as error:  # noqa: BLE001 - it is logged, and the other parts still work
+        return _Result(arguments, error=repr(error))

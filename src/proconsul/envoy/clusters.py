@@ -23,7 +23,6 @@ from google.protobuf.wrappers_pb2 import BoolValue, UInt32Value
 
 from proconsul.envoy.endpoints import Endpoint, Priority, assignment
 from proconsul.envoy.resources import FROM_AGENT, Resource, packed
-from proconsul.util.steps import Steps, run_to_completion
 
 CONNECT_TIMEOUT_S = 5.0
 """Consul's default."""
@@ -121,13 +120,13 @@ def use_http2(cluster: Any, **settings: Any) -> None:
 
 def with_endpoints(
     cluster: Any, priorities: tuple[Priority, ...], *, is_dns_logical: bool = False
-) -> Steps[list[Resource]]:
+) -> list[Resource]:
     """Returns the cluster, and then its endpoints.
 
     The endpoints are a resource of their own (EDS), which takes addresses only. If one of them has a host
     name, all are part of the cluster instead.
     """
-    endpoints, has_names = yield from assignment(cluster.name, priorities)
+    endpoints, has_names = assignment(cluster.name, priorities)
     if has_names:
         _resolve_by_dns(cluster)
         if is_dns_logical and [len(priority.endpoints) for priority in priorities] == [1]:
@@ -148,7 +147,7 @@ def local_cluster(
     """Returns the cluster for a port of a sidecar's own application."""
     cluster = new_cluster(name, connect_timeout_s, protocol)
     cluster.ClearField("outlier_detection")
-    endpoints, has_name = run_to_completion(assignment(name, (Priority((endpoint,)),)))
+    endpoints, has_name = assignment(name, (Priority((endpoint,)),))
     cluster.load_assignment.MergeFromString(endpoints.body)
     if has_name:
         _resolve_by_dns(cluster)

@@ -12,7 +12,6 @@ from msgspec import Struct
 
 from proconsul.envoy.resources import Resource
 from proconsul.util.address import is_ip
-from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen, ordered
 
 WEIGHT_MAX = 128
 OVERPROVISIONING_PERCENT = 1_000_000
@@ -36,58 +35,36 @@ class Priority(Struct, frozen=True):
     datacenter: str = ""
 
 
-def assignment(cluster: str, priorities: tuple[Priority, ...]) -> Steps[tuple[Resource, bool]]:
+@lru_cache(maxsize=32)  # the proxies of one agent often have the same upstreams
+def assignment(cluster: str, priorities: tuple[Priority, ...]) -> tuple[Resource, bool]:
     """Returns the endpoints of a cluster, and whether one of them has a host name.
 
     Envoy accepts an address only once in a cluster. It stays in the first priority in which it is healthy.
     """
-    kept = _kept(cluster, priorities)
-    if not kept:
-        kept[:] = [(yield from _assignment(cluster, priorities))]
-    return kept[0]
-
-
-@lru_cache(maxsize=32)  # the proxies of one agent often have the same upstreams
-def _kept(_cluster: str, _priorities: tuple[Priority, ...]) -> list[tuple[Resource, bool]]:
-    """Returns a list in which the assignment is cached, because `lru_cache` cannot cache steps."""
-    return []
-
-
-def _assignment(cluster: str, priorities: tuple[Priority, ...]) -> Steps[tuple[Resource, bool]]:
     message = endpoint_pb2.ClusterLoadAssignment(cluster_name=cluster)
     message.policy.overprovisioning_factor.value = OVERPROVISIONING_PERCENT
     members = []
     for number, priority in enumerate(priorities):
         group = message.endpoints.add(priority=number, locality={"region": priority.datacenter})
         members.append(group.lb_endpoints)
-        if number:
-            yield
     # Filling one message and copying it is several times faster than making a new one.
     member = endpoint_components_pb2.LbEndpoint()
     address, weight = member.endpoint.address.socket_address, member.load_balancing_weight
     has_names = False
-    for at, (number, endpoint) in enumerate((yield from _distinct(priorities)), 1):
+    for number, endpoint in _distinct(priorities):
         address.address, address.port_value = endpoint.host, endpoint.port
         member.health_status = HEALTHY if endpoint.healthy else UNHEALTHY
         weight.value = min(max(endpoint.weight, 1), WEIGHT_MAX)
         members[number].append(member)
         has_names = has_names or not is_ip(endpoint.host)
-        if not at % ROWS_PER_STEP:
-            yield
     return Resource.of(cluster, message), has_names
 
 
-def _distinct(priorities: Iterable[Priority]) -> Steps[Iterable[tuple[int, Endpoint]]]:
+def _distinct(priorities: Iterable[Priority]) -> Iterable[tuple[int, Endpoint]]:
     """Leaves out duplicates, and endpoints without a usable address, for which Envoy would reject all."""
     found: dict[tuple[str, int], tuple[int, Endpoint]] = {}
     for number, priority in enumerate(priorities):
-        if number:
-            yield
-        # Unusable hosts may be long, so they are left out before sorting.
-        usable = yield from chosen(priority.endpoints, _is_usable)
-        for at, endpoint in enumerate((yield from ordered(usable)), 1):
-            if not at % ROWS_PER_STEP:
-                yield
+        for endpoint in sorted(filter(_is_usable, priority.endpoints)):
             earlier = found.get((endpoint.host, endpoint.port))
             if earlier is None or (endpoint.healthy and not earlier[1].healthy):
                 found[endpoint.host, endpoint.port] = (number, endpoint)

@@ -10,20 +10,16 @@ import importlib
 import json
 import pkgutil
 import re
-from dataclasses import dataclass
 from typing import Any
 
 from envoy.config.cluster.v3 import cluster_pb2
 from envoy.config.listener.v3 import listener_pb2
 from google.protobuf import json_format
-from msgspec.structs import replace
-from typing_extensions import override
 
 from proconsul.domain.catalog import ConnectProxyConfig
 from proconsul.envoy.api_v2 import translated, translated_cluster
 from proconsul.envoy.settings import Settings
 
-JSON_BYTES_MAX = 64 * 1024
 _MESSAGES = {
     "envoy_local_cluster_json": cluster_pb2.Cluster,
     "envoy_cluster_json": cluster_pb2.Cluster,
@@ -33,57 +29,20 @@ _MESSAGES = {
 _PACKAGE = re.compile(r"type\.googleapis\.com/((?:envoy|xds|udpa)(?:\.[a-z][a-z0-9_]*)+)\.[A-Z]")
 
 
-@dataclass(frozen=True, slots=True)
-class Parsed:
-    """Replaces the JSON of a setting after parsing. It holds the encoded message or the error."""
-
-    encoded: bytes = b""
-    error: str = ""
-
-    @override
-    def __str__(self) -> str:
-        """Returns a short text, so that `Settings.text` finds the setting without formatting the bytes."""
-        return "parsed"
-
-
 def has_resources(proxy: ConnectProxyConfig) -> bool:
     """Returns True if a proxy or one of its upstreams has a listener or a cluster as JSON."""
     configs = filter(None, (proxy.config, *(upstream.config for upstream in proxy.upstreams or ())))
     return any(name in _MESSAGES for config in configs for name in Settings(config))
 
 
-def with_parsed_resources(proxy: ConnectProxyConfig) -> ConnectProxyConfig:
-    """Returns the proxy with `Parsed` in place of each listener or cluster that is given as JSON.
-
-    This takes up to 0.3 s for each, imports modules and cannot be done in steps, so call it on a thread.
-    """
-
-    def parsed(config: dict[str, Any] | None) -> dict[str, Any] | None:
-        settings = Settings(config)
-        found = {name: _parsed(name, text) for name in _MESSAGES if (text := settings.text(name))}
-        return {**settings.values, **found} if found else config
-
-    upstreams = [
-        replace(upstream, config=parsed(upstream.config)) for upstream in proxy.upstreams or ()
-    ]
-    return replace(proxy, config=parsed(proxy.config), upstreams=upstreams)
-
-
 def parse_resource(settings: Settings, name: str) -> Any:
-    """Returns the message in the setting `name`. Raises ValueError, which names the setting."""
-    value = settings.values[name]
-    parsed = value if isinstance(value, Parsed) else _parsed(name, settings.text(name))
-    if parsed.error:
-        raise ValueError(parsed.error)
-    return _MESSAGES[name].FromString(parsed.encoded)
+    """Returns the message in the setting `name`. Raises ValueError, which names the setting.
 
-
-def _parsed(name: str, text: str) -> Parsed:
+    This imports modules and takes up to 5 ms for each kilobyte, so do not call it on the event loop.
+    """
     message = _MESSAGES[name]()
     try:
-        if len(text) > JSON_BYTES_MAX:
-            raise ValueError(f"it is longer than {JSON_BYTES_MAX} bytes")
-        fields = json.loads(text, object_hook=_prepared)
+        fields = json.loads(settings.text(name), object_hook=_prepared)
         if not isinstance(fields, dict) or not fields.get("name"):
             raise ValueError("it has to be an object with a name")
         fields.pop("@type", None)
@@ -91,12 +50,12 @@ def _parsed(name: str, text: str) -> Parsed:
     except (ValueError, TypeError, AttributeError, RecursionError, json_format.Error) as error:
         kind = message.DESCRIPTOR.full_name
         reason = str(error).partition("\n")[0]
-        return Parsed(error=f"correct {name}, which is not a valid {kind}: {reason}")
+        raise ValueError(f"correct {name}, which is not a valid {kind}: {reason}") from error
     if name == "envoy_cluster_json" and message.transport_socket_matches:
-        return Parsed(
-            error=f"remove transport_socket_matches from {name}, since they would replace mutual TLS"
+        raise ValueError(
+            f"remove transport_socket_matches from {name}, since they would replace mutual TLS"
         )
-    return Parsed(message.SerializeToString(deterministic=True))
+    return message
 
 
 def _prepared(fields: dict[str, Any]) -> dict[str, Any]:

@@ -5,7 +5,7 @@ Routes are always resources of their own (RDS), so that a change of them closes 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable
 from typing import Any
 
 from envoy.config.route.v3 import route_components_pb2, route_pb2
@@ -20,8 +20,7 @@ from envoy.extensions.filters.network.http_connection_manager.v3 import (
 from proconsul.envoy.clusters import duration
 from proconsul.envoy.listeners import network_filter
 from proconsul.envoy.names import UNREACHED_HEADER, stat_prefix
-from proconsul.envoy.resources import FROM_AGENT, Resource, large_resource, packed
-from proconsul.util.steps import Steps
+from proconsul.envoy.resources import FROM_AGENT, Resource, packed
 
 RBAC_FILTER = "envoy.filters.http.rbac"
 
@@ -66,6 +65,6 @@ def single_route(cluster: str, timeout_s: float, path: str = "") -> Any:
     return host
 
 
-def routes_resource(name: str, hosts: Sequence[bytes]) -> Steps[Resource]:
-    """Returns the routes of a listener, which consist of encoded virtual hosts."""
-    return large_resource(name, route_pb2.RouteConfiguration(name=name), virtual_hosts=hosts)
+def routes_resource(name: str, hosts: Iterable[Any]) -> Resource:
+    """Returns the routes of a listener, which consist of virtual hosts."""
+    return Resource.of(name, route_pb2.RouteConfiguration(name=name, virtual_hosts=hosts))

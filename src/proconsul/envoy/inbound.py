@@ -8,28 +8,31 @@ docs/adr/0013 has the alternatives.
 
 from __future__ import annotations
 
+from typing import Any
+
 from envoy.config.listener.v3 import listener_components_pb2
+from envoy.config.rbac.v3.rbac_pb2 import RBAC
 from envoy.extensions.filters.http.rbac.v3 import rbac_pb2 as http_rbac_pb2
 from envoy.extensions.filters.network.rbac.v3 import rbac_pb2
+from envoy.extensions.transport_sockets.tls.v3.common_pb2 import CertificateValidationContext
 from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.domain.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.envoy import tls
-from proconsul.envoy.assembly import Assembly, PartWith
-from proconsul.envoy.encoding import (
-    RESOURCE_BYTES_MAX,
-    TooLargeError,
-    encoded,
-    spliced,
-    spliced_any,
-)
+from proconsul.envoy.assembly import Assembly
 from proconsul.envoy.http import RBAC_FILTER, http_filter, routes_resource, single_route
-from proconsul.envoy.listeners import tcp_filter
+from proconsul.envoy.listeners import network_filter, tcp_filter
 from proconsul.envoy.names import source_hint, stat_prefix
 from proconsul.envoy.rbac import Access, allowed_identities, rules
-from proconsul.envoy.resources import Resource, digest_of
-from proconsul.util.steps import Steps, ordered
+from proconsul.envoy.resources import (
+    RESOURCE_BYTES_MAX,
+    Resource,
+    TooLargeError,
+    digest_of,
+    encoded,
+    packed,
+)
 
 _DIGEST_BYTES = 8
 
@@ -59,116 +62,116 @@ class _Guard(Struct, frozen=True):
     digest: str
     """Streams are judged only when they begin. To end them too, the chain's name changes with the rules."""
     filters: tuple[bytes, ...]
+    """Cached messages are encoded, because they take a tenth of the memory that way."""
     validation: bytes
     """The filter judges the caller's first byte, and a TCP service that speaks first would be heard before
     that. So the handshake checks the caller, too."""
 
 
-def add_inbound(assembly: Assembly, inbound: Inbound) -> Steps[list[bytes]]:
+def add_inbound(assembly: Assembly, inbound: Inbound) -> list[bytes]:
     """Returns the encoded filter chains of a service, and adds its routes if it speaks HTTP.
 
     The first chain enforces all intentions even without the others. If the rules cannot be built, all
     callers are denied, because Envoy keeps routes that are removed, and with them the earlier rules.
     """
-    if chains := (yield from _add_chains(assembly, f"the access to {inbound.cluster}", inbound)):
+    if chains := _add_chains(assembly, f"the access to {inbound.cluster}", inbound):
         return chains
     closed = replace(inbound, access=Access({}, others=False), bytes_max=RESOURCE_BYTES_MAX)
-    return (yield from _add_chains(assembly, f"the denial for {inbound.cluster}", closed))
+    return _add_chains(assembly, f"the denial for {inbound.cluster}", closed)
 
 
-def _add_chains(assembly: Assembly, name: str, inbound: Inbound) -> Steps[list[bytes]]:
+def _add_chains(assembly: Assembly, name: str, inbound: Inbound) -> list[bytes]:
     access, is_http = inbound.access, inbound.protocol in HTTP_PROTOCOLS
-    found = yield from assembly.share(name, (is_http, *access.sources), _guards, access, is_http)
+    found = assembly.share(name, (is_http, *access.sources), _guards, access, is_http)
     if found is None:
         return []
     key = (inbound.service, name)
-    chains = (yield from assembly.share(name, key, _chains, inbound, *found)) or []
+    chains, routes = assembly.share(name, key, _chains, inbound, *found) or ([], [])
+    assembly.resources += routes
     if 0 < len(chains) < len(found[1]):
         assembly.leave_out(f"the filter chain of each caller of {inbound.service}", TooLargeError())
     return chains
 
 
-def connection_guard(access: Access) -> Steps[bytes]:
-    """Returns the encoded filter that closes connections unless they are allowed as a whole."""
-    return (yield from _rbac_filter((yield from rules(access.without_permissions()))))
+def connection_guard(access: Access) -> Any:
+    """Returns the filter that closes connections unless they are allowed as a whole."""
+    return _rbac_filter(rules(access.without_permissions()))
 
 
-def caller_check(access: Access, *, is_http: bool = False) -> Steps[bytes]:
-    """Returns the encoded check of a caller's certificate. HTTP callers are judged by their requests."""
-    identities = [] if is_http else (yield from allowed_identities(access))
-    return (yield from tls.validation(identities))
+def caller_check(access: Access, *, is_http: bool = False) -> Any:
+    """Returns the check of a caller's certificate. HTTP callers are judged by their requests."""
+    identities = [] if is_http else allowed_identities(access)
+    return tls.validation(identities)
 
 
-def _rbac_filter(allowed: bytes) -> Steps[bytes]:
-    settings = yield from spliced_any(rbac_pb2.RBAC(stat_prefix="connect_authz"), rules=[allowed])
-    named = listener_components_pb2.Filter(name="envoy.filters.network.rbac")
-    return (yield from spliced(named, typed_config=[settings]))
+def _rbac_filter(allowed: Any) -> Any:
+    return network_filter("rbac", rbac_pb2.RBAC(stat_prefix="connect_authz", rules=allowed))
 
 
-def _guards(access: Access, is_http: bool) -> Steps[tuple[bytes, list[_Guard]]]:
-    """Returns the rules for all callers, and the guard of each filter chain."""
+def _guards(access: Access, is_http: bool) -> tuple[bytes, list[_Guard]]:
+    """Returns the encoded rules for all callers, and the guard of each filter chain."""
     access = access if is_http else access.without_permissions()
-    allowed = yield from rules(access)
-    digest = yield from digest_of(allowed, _DIGEST_BYTES)
+    allowed = rules(access)
+    digest = digest_of(encoded(allowed), _DIGEST_BYTES)
     # A denied HTTP caller gets 403, which says more than a closed connection.
-    filters = () if is_http else ((yield from _rbac_filter(allowed)),)
-    guards = [_Guard((), digest, filters, (yield from caller_check(access, is_http=is_http)))]
-    for hint, names in (yield from _sources_by_hint(access)).items():
+    filters = () if is_http else (encoded(_rbac_filter(allowed)),)
+    guards = [_Guard((), digest, filters, encoded(caller_check(access, is_http=is_http)))]
+    for hint, names in _sources_by_hint(access).items():
         own = Access({name: access.sources[name] for name in names}, others=False)
-        digest = yield from digest_of((yield from rules(own)), _DIGEST_BYTES)
-        only_these = yield from connection_guard(Access(dict.fromkeys(names, True), others=False))
-        check = yield from caller_check(own, is_http=is_http)
-        guards.append(_Guard((hint,), digest, (only_these,), check))
-    return allowed, guards
+        digest = digest_of(encoded(rules(own)), _DIGEST_BYTES)
+        only_these = connection_guard(Access(dict.fromkeys(names, True), others=False))
+        check = caller_check(own, is_http=is_http)
+        guards.append(_Guard((hint,), digest, (encoded(only_these),), encoded(check)))
+    return encoded(allowed), guards
 
 
-def _sources_by_hint(access: Access) -> Steps[dict[str, list[str]]]:
+def _sources_by_hint(access: Access) -> dict[str, list[str]]:
     """Returns nothing if unnamed sources may call, because any of them may share a hint with a named one."""
     sources: dict[str, list[str]] = {}
-    for name in () if access.others else (yield from ordered(list(access.sources))):
+    for name in () if access.others else sorted(access.sources):
         sources.setdefault(source_hint(name), []).append(name)
-        yield
     return sources
 
 
-def _chains(inbound: Inbound, allowed: bytes, guards: list[_Guard]) -> PartWith[list[bytes]]:
-    """Returns only the first chain if all together are too large. Raises `TooLargeError`."""
+def _chains(
+    inbound: Inbound, allowed: bytes, guards: list[_Guard]
+) -> tuple[list[bytes], list[Resource]]:
+    """Returns the chains, or only the first if all are too large, and the routes. Raises `TooLargeError`."""
     if len(allowed) > inbound.bytes_max:
         raise TooLargeError
     if inbound.protocol in HTTP_PROTOCOLS:
-        yield (yield from _guarded_routes(inbound, allowed))
+        routes = [_guarded_routes(inbound, allowed)]
         proxy = http_filter(inbound.name, inbound.protocol, inbound.cluster, is_guarded=True)
     else:
-        statistics = stat_prefix(inbound.name, "tcp")
+        routes, statistics = [], stat_prefix(inbound.name, "tcp")
         proxy = tcp_filter(statistics, inbound.cluster, inbound.connect_attempts)
     chains, size = [], 0
     for guard in guards:
-        chains.append((yield from _chain(inbound, guard, encoded(proxy))))
+        chains.append(_chain(inbound, guard, proxy))
         size += len(chains[-1])
         if size > inbound.bytes_max:
             if len(chains) == 1:
                 raise TooLargeError
-            return chains[:1]
-        yield None
-    return chains
+            return chains[:1], routes
+    return chains, routes
 
 
-def _chain(inbound: Inbound, guard: _Guard, proxy: bytes) -> Steps[bytes]:
+def _chain(inbound: Inbound, guard: _Guard, proxy: Any) -> bytes:
     match = {"server_names": inbound.server_names, "application_protocols": guard.hints}
+    callers = CertificateValidationContext.FromString(guard.validation)
     chain = listener_components_pb2.FilterChain(
         name="~".join((inbound.cluster, *guard.hints, guard.digest)),
         filter_chain_match=match,
         transport_socket_connect_timeout={"seconds": 10},
+        transport_socket=tls.accepting(inbound.service, callers=callers),
+        filters=[*map(listener_components_pb2.Filter.FromString, guard.filters), proxy],
     )
-    socket = yield from tls.accepting(inbound.service, callers=guard.validation)
-    return (yield from spliced(chain, filters=[*guard.filters, proxy], transport_socket=[socket]))
+    return encoded(chain)
 
 
-def _guarded_routes(inbound: Inbound, allowed: bytes) -> Steps[Resource]:
+def _guarded_routes(inbound: Inbound, allowed: bytes) -> Resource:
     """The rules are in the routes, where a change applies to the next request of every connection."""
     host = single_route(inbound.cluster, inbound.request_timeout_s)
-    settings = yield from spliced(http_rbac_pb2.RBAC(), rules=[allowed])
-    guard = yield from spliced_any(http_rbac_pb2.RBACPerRoute(), rbac=[settings])
-    entry = yield from spliced(host.TypedPerFilterConfigEntry(key=RBAC_FILTER), value=[guard])
-    guarded = yield from spliced(host, typed_per_filter_config=[entry])
-    return (yield from routes_resource(inbound.cluster, [guarded]))
+    guard = http_rbac_pb2.RBACPerRoute(rbac={"rules": RBAC.FromString(allowed)})
+    host.typed_per_filter_config[RBAC_FILTER].CopyFrom(packed(guard))
+    return routes_resource(inbound.cluster, [host])

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from envoy.config.route.v3.route_components_pb2 import VirtualHost
+
 from proconsul.domain.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.gateways import GatewayService
@@ -17,10 +19,9 @@ from proconsul.envoy.assembly import Assembly, Part
 from proconsul.envoy.clusters import alpn_of
 from proconsul.envoy.http import http_filter, routes_resource
 from proconsul.envoy.listeners import Bind, new_listener, upstream_tcp_filter
-from proconsul.envoy.resources import Resource, ResourceSet
+from proconsul.envoy.resources import Resource, ResourceSet, encoded
 from proconsul.envoy.routes import virtual_host
 from proconsul.envoy.upstreams import Upstream, add_clusters
-from proconsul.util.steps import Steps, ordered
 
 _Services = Sequence[tuple[GatewayService, CompiledDiscoveryChain]]
 
@@ -40,25 +41,21 @@ class IngressGatewaySnapshot:
     """By name, for every service of `links`."""
 
 
-def ingress_gateway_resources(
-    snapshot: IngressGatewaySnapshot, assembly: Assembly
-) -> Steps[ResourceSet]:
+def ingress_gateway_resources(snapshot: IngressGatewaySnapshot, assembly: Assembly) -> ResourceSet:
     """Returns all Envoy resources of an ingress gateway. Equal snapshots give equal bytes."""
     gateway = snapshot.leaf.service
-    yield from assembly.add(gateway, tls.secrets, snapshot.trust, snapshot.leaf)
-    for name in (yield from ordered(list(snapshot.upstreams))):
+    assembly.add(gateway, tls.secrets, snapshot.trust, snapshot.leaf)
+    for name in sorted(snapshot.upstreams):
         upstream = snapshot.upstreams[name]
-        yield from assembly.share_group(name, (gateway, name), add_clusters, gateway, upstream)
+        assembly.share_group(name, (gateway, name), add_clusters, gateway, upstream)
     ports: dict[int, list[tuple[GatewayService, CompiledDiscoveryChain]]] = {}
     for link in snapshot.links:
         ports.setdefault(link.port, []).append((link, snapshot.upstreams[link.service.name].chain))
     certificate = gateway if snapshot.has_tls else ""
     for port, services in ports.items():
         is_http = services[0][0].protocol in HTTP_PROTOCOLS
-        hosts = (yield from _add_hosts(assembly, services)) if is_http else []
-        yield from assembly.add(
-            f"port {port}", _listeners, snapshot.addresses, services, hosts, certificate
-        )
+        hosts = _add_hosts(assembly, services) if is_http else []
+        assembly.add(f"port {port}", _listeners, snapshot.addresses, services, hosts, certificate)
     return assembly.finish()
 
 
@@ -68,24 +65,20 @@ def _listeners(
     """Yields the listeners of one port. `certificate` is a service's name, or "" for no TLS."""
     link, chain = services[0]
     if link.protocol in HTTP_PROTOCOLS:
-        yield (yield from routes_resource(str(link.port), hosts))
+        yield routes_resource(str(link.port), map(VirtualHost.FromString, hosts))
         name, alpn = link.protocol, alpn_of(link.protocol)
         proxy = http_filter(f"ingress_upstream_{link.port}", link.protocol, str(link.port))
     else:  # a port for TCP has only one service
         name, alpn = link.service.name, ()
         proxy = upstream_tcp_filter(name, chain)
-    socket = (
-        (yield from tls.accepting(certificate, callers=None, alpn=alpn)) if certificate else b""
-    )
+    socket = tls.accepting(certificate, callers=None, alpn=alpn) if certificate else None
     for address in addresses:
         listener = new_listener(Bind(name, address, link.port), "OUTBOUND")
-        filter_chain = listener.filter_chains.add(filters=[proxy])
-        if socket:
-            filter_chain.transport_socket.ParseFromString(socket)
+        listener.filter_chains.add(filters=[proxy], transport_socket=socket)
         yield Resource.of(listener.name, listener)
 
 
-def _add_hosts(assembly: Assembly, services: _Services) -> Steps[list[bytes]]:
+def _add_hosts(assembly: Assembly, services: _Services) -> list[bytes]:
     """Returns the encoded virtual hosts of one port."""
     hosts: dict[str, list[bytes]] = {}
     taken: set[str] = set()
@@ -97,9 +90,13 @@ def _add_hosts(assembly: Assembly, services: _Services) -> Steps[list[bytes]]:
         if domains := sorted(_domains(link) - malformed - taken):
             taken.update(domains)
             name = f"{link.service.name} (service {number} on port {link.port})"
-            if host := (yield from assembly.share(name, name, virtual_host, chain, domains)):
+            if host := assembly.share(name, name, _encoded_host, chain, domains):
                 hosts[name] = [host]
-    return (yield from assembly.fitting(hosts))
+    return assembly.fit(hosts)
+
+
+def _encoded_host(chain: CompiledDiscoveryChain, domains: list[str]) -> bytes:
+    return encoded(virtual_host(chain, domains))
 
 
 def _domains(link: GatewayService) -> set[str]:

@@ -20,7 +20,7 @@ from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.envoy.assembly import Part
 from proconsul.envoy.clusters import BUFFER_BYTES_MAX, dead_peer_options, duration, socket_address
 from proconsul.envoy.names import entry_cluster, stat_prefix
-from proconsul.envoy.resources import large_resource, packed
+from proconsul.envoy.resources import Resource, packed
 from proconsul.util.address import is_ip
 
 REPEATED_BYTES_MAX = 16 << 20
@@ -61,10 +61,12 @@ def new_listener(bind: Bind, direction: str) -> Any:
     )
 
 
-def inspecting_listener(bind: Bind) -> Any:
-    """Returns a listener that selects a filter chain by the names in a client's TLS handshake."""
+def inspecting_listener(bind: Bind, chains: Iterable[bytes]) -> Any:
+    """Returns a listener that selects one of the encoded filter chains by the names in the TLS handshake."""
     listener = new_listener(bind, "INBOUND")
     listener.MergeFromString(_inspection())
+    for chain in chains:
+        listener.filter_chains.add().MergeFromString(chain)
     return listener
 
 
@@ -93,12 +95,12 @@ def gateway_listeners(binds: Iterable[Bind], kind: str, chains: Sequence[bytes])
             f"{REPEATED_BYTES_MAX >> 20} MiB, so bind fewer addresses"
         )
     for bind in sorted(by_address.values()):
-        listener = inspecting_listener(bind)
+        listener = inspecting_listener(bind, chains)
         listener.stat_prefix = f"{kind}.{bind.name}"
         refusal = listener.default_filter_chain  # it also makes a listener without chains valid
         refusal.name = "refused"
         refusal.filters.append(network_filter("direct_response", direct_response_pb2.Config()))
-        yield (yield from large_resource(listener.name, listener, filter_chains=chains))
+        yield Resource.of(listener.name, listener)
 
 
 def network_filter(name: str, settings: Any) -> Any:

@@ -17,12 +17,13 @@ from msgspec import Struct
 
 from proconsul.envoy import clusters, listeners
 from proconsul.envoy.assembly import Assembly, Part
-from proconsul.envoy.encoding import encoded
 from proconsul.envoy.endpoints import Endpoint, Priority
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.names import SHADOWED, datacenter_sni, is_valid_sni, server_sni, service_sni
-from proconsul.envoy.resources import ResourceSet
-from proconsul.util.steps import Steps
+from proconsul.envoy.resources import (
+    ResourceSet,
+    encoded,
+)
 
 SERVICE_CONNECT_TIMEOUT_S = 0.5
 """One round trip. After it, the next attempt can still succeed before the caller's sidecar gives up."""
@@ -90,23 +91,21 @@ class _Route:
     for_servers: bool = True
 
 
-def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) -> Steps[ResourceSet]:
+def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) -> ResourceSet:
     """Returns all Envoy resources of a mesh gateway. Equal configurations give equal bytes."""
     routes: dict[str, _Route] = {}
     for route in _routes(snapshot):
         # Names come from registrations, and an odd one would make Envoy reject the whole listener.
         if route.cluster not in routes and is_valid_sni(route.cluster):
             routes[route.cluster] = route
-            yield from assembly.add(route.cluster, _cluster, route, snapshot.is_dns_logical)
-    yield from _add_services(assembly, snapshot)
+            assembly.add(route.cluster, _cluster, route, snapshot.is_dns_logical)
+    _add_services(assembly, snapshot)
     local_names = service_sni("*", snapshot.datacenter, snapshot.trust_domain)
-    yield from assembly.add(
-        "the listener", _listeners, snapshot.binds, [*routes.values()], local_names
-    )
+    assembly.add("the listener", _listeners, snapshot.binds, [*routes.values()], local_names)
     return assembly.finish()
 
 
-def _add_services(assembly: Assembly, snapshot: MeshGatewaySnapshot) -> Steps[None]:
+def _add_services(assembly: Assembly, snapshot: MeshGatewaySnapshot) -> None:
     datacenter, trust_domain = snapshot.datacenter, snapshot.trust_domain
     subsets = {
         f"{service.subset}.{service.name}" for service in snapshot.services if service.subset
@@ -117,7 +116,7 @@ def _add_services(assembly: Assembly, snapshot: MeshGatewaySnapshot) -> Steps[No
             continue
         name = service_sni(service.name, datacenter, trust_domain, subset=service.subset)
         timeout_s = service.connect_timeout_s or snapshot.connect_timeout_s
-        yield from assembly.add(name, _service_cluster, name, service.endpoints, timeout_s)
+        assembly.add(name, _service_cluster, name, service.endpoints, timeout_s)
 
 
 def _routes(snapshot: MeshGatewaySnapshot) -> Iterable[_Route]:
@@ -146,17 +145,13 @@ def _cluster(route: _Route, is_dns_logical: bool) -> Part:
         route.cluster, route.connect_timeout_s, for_servers=route.for_servers
     )
     priorities = (Priority(route.endpoints),)
-    resources = yield from clusters.with_endpoints(
-        cluster, priorities, is_dns_logical=is_dns_logical
-    )
-    yield from resources
+    return clusters.with_endpoints(cluster, priorities, is_dns_logical=is_dns_logical)
 
 
 def _service_cluster(name: str, endpoints: tuple[Endpoint, ...], connect_timeout_s: float) -> Part:
     if is_valid_sni(name):
         cluster = clusters.new_cluster(name, connect_timeout_s)
-        resources = yield from clusters.with_endpoints(cluster, (Priority(endpoints),))
-        yield from resources
+        yield from clusters.with_endpoints(cluster, (Priority(endpoints),))
 
 
 def _listeners(binds: Sequence[Bind], routes: Sequence[_Route], local_names: str) -> Part:
@@ -176,8 +171,7 @@ def _listeners(binds: Sequence[Bind], routes: Sequence[_Route], local_names: str
             f"mesh_gateway.{route.cluster}", route.cluster, attempts, for_servers=route.for_servers
         )
         chains.append(_chain(route.cluster, route.server_names, proxy))
-        yield None
-    yield from listeners.gateway_listeners(binds, "mesh_gateway", chains)
+    return listeners.gateway_listeners(binds, "mesh_gateway", chains)
 
 
 def _chain(name: str, server_names: Sequence[str], *filters: object) -> bytes:

@@ -8,7 +8,7 @@ Consul since 1.9. `inbound` decides where the rules are placed.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from envoy.config.rbac.v3 import rbac_pb2
@@ -18,10 +18,13 @@ from proconsul.domain.intention import ALLOW, WILDCARD, Intention
 from proconsul.domain.intention_permissions import IntentionHTTPPermission, IntentionPermission
 from proconsul.domain.mesh_rules import Grant, grant_of
 from proconsul.domain.spiffe import DEFAULT_NAMESPACE, ServiceId
-from proconsul.envoy.encoding import RESOURCE_BYTES_MAX, Pieces, TooLargeError, encoded, spliced
 from proconsul.envoy.paths import path_conditions
+from proconsul.envoy.resources import (
+    RESOURCE_BYTES_MAX,
+    TooLargeError,
+    within_limit,
+)
 from proconsul.envoy.routes import method_matcher, named_matcher, text_matcher
-from proconsul.util.steps import Steps, emptied, mapped, ordered
 
 DENIED_NAME_MAX = 256
 """Only the filter denies longer names, since the patterns for a name grow with the square of its length."""
@@ -49,11 +52,10 @@ class Access(Struct, frozen=True):
         return Access(dict.fromkeys(exceptions, not others), others)
 
 
-def access_of(intentions: Iterable[Intention], *, default_allows: bool) -> Steps[Access]:
+def access_of(intentions: Iterable[Intention], *, default_allows: bool) -> Access:
     """Returns what the intentions for a service amount to. They must be in the order of precedence."""
     grants: dict[str, Grant] = {}
     for intention in intentions:
-        yield
         if intention.is_foreign or intention.source_namespace not in {DEFAULT_NAMESPACE, WILDCARD}:
             continue
         grant = grant_of(intention, default_allows=default_allows)
@@ -64,64 +66,52 @@ def access_of(intentions: Iterable[Intention], *, default_allows: bool) -> Steps
     return Access({name: grant for name, grant in grants.items() if grant != others}, others)
 
 
-def rules(access: Access) -> Steps[bytes]:
-    """Returns encoded RBAC rules that allow exactly this access. Raises `TooLargeError`."""
+def rules(access: Access) -> Any:
+    """Returns RBAC rules that allow exactly this access. Raises `TooLargeError`."""
+    allowed = rbac_pb2.RBAC(action=rbac_pb2.RBAC.ALLOW)
+    for entry in within_limit(_policies(access)):
+        allowed.policies[entry.key].CopyFrom(entry.value)
+    return allowed
+
+
+def _policies(access: Access) -> Iterator[Any]:
+    """Yields a named policy for each source that may call, and one for all others."""
     is_service = _principal(regex=_ANY_SERVICE)
-    policies, others = Pieces(), Pieces()
-    others.add(encoded(is_service))
-    for suffix, name in (yield from _sources_by_suffix(access)):
-        is_named = _principal(suffix=suffix)
-        source = encoded(rbac_pb2.Principal(and_ids={"ids": [is_named, is_service]}))
-        yield from _allow(policies, suffix, source, access.sources[name])
+    for name, grant in access.sources.items():
+        suffix = _suffix(name)
+        yield from _allow(suffix, [_principal(suffix=suffix), is_service], grant)
     if access.others:
-        for name in (yield from ordered(list(access.sources))):
-            others.add(encoded(rbac_pb2.Principal(not_id=_principal(suffix=_suffix(name)))))
-            yield
-        conditions = yield from spliced(rbac_pb2.Principal.Set(), ids=others.values)
-        source = yield from spliced(rbac_pb2.Principal(), and_ids=[conditions])
-        yield from _allow(policies, "others", source, access.others)
-    return (yield from spliced(rbac_pb2.RBAC(action=rbac_pb2.RBAC.ALLOW), policies=policies.values))
+        unnamed = ({"not_id": _principal(suffix=_suffix(name))} for name in sorted(access.sources))
+        yield from _allow("others", [is_service, *unnamed], access.others)
 
 
-def _sources_by_suffix(access: Access) -> Steps[list[tuple[str, str]]]:
-    """Returns suffixes and names in protobuf's order of map keys, where a key comes before its prefixes."""
-    sources = yield from mapped(access.sources, lambda name: (_suffix(name), name))
-    return (yield from ordered(sources, key=lambda source: f"{source[0]}\xff"))
-
-
-def allowed_identities(access: Access) -> Steps[list[Any]]:
+def allowed_identities(access: Access) -> list[Any]:
     """Returns at least one matcher of text. The SPIFFE ID of each service that may connect fits one."""
     access = access.without_permissions()
-    names = yield from mapped((yield from ordered(list(access.sources))), _in_uri)
+    names = [_in_uri(name) for name in sorted(access.sources)]
     if not access.others:
-        suffixes = yield from mapped(names, lambda name: {"suffix": f"/svc/{name}"})
-        return suffixes or [{"exact": "nobody"}]
-    patterns = yield from _all_except([name for name in names if len(name) <= DENIED_NAME_MAX])
+        return [{"suffix": f"/svc/{name}"} for name in names] or [{"exact": "nobody"}]
+    patterns = _all_except([name for name in names if len(name) <= DENIED_NAME_MAX])
     matchers = []
     for first in range(0, len(patterns), PATTERNS_PER_MATCHER):
         choice = "|".join(patterns[first : first + PATTERNS_PER_MATCHER])
         matchers.append(text_matcher(regex=f"{_BEFORE_NAME}(?:{choice})"))
-        yield
-    yield from emptied(patterns)
     return matchers
 
 
-def _all_except(names: list[str]) -> Steps[list[str]]:
+def _all_except(names: list[str]) -> list[str]:
     """Returns regular expressions for all other names, since Envoy cannot negate one in a handshake.
 
     Another name shares a prefix with `names`, and then ends too early or goes on with another character.
     """
-    patterns, followers = [], (yield from _followers(names))
-    while followers:
-        prefix, known = followers.popitem()
+    patterns = []
+    for prefix, known in _followers(names).items():
         rest = f"[^/?#{re.escape(''.join(sorted(known.replace(_END, ''))))}][^/?#]*"
         patterns.append(re.escape(prefix) + (rest if _END in known else f"(?:{rest})?"))
-        yield
-    patterns.reverse()
     return patterns
 
 
-def _followers(names: list[str]) -> Steps[dict[str, str]]:
+def _followers(names: list[str]) -> dict[str, str]:
     """Returns the characters that follow each prefix, or `_END`. Raises `TooLargeError`."""
     followers, chars = {"": _END}, 0
     for name in names:
@@ -132,7 +122,6 @@ def _followers(names: list[str]) -> Steps[dict[str, str]]:
                 chars += 1 if known else end + _PATTERN_CHARS
         if chars > RESOURCE_BYTES_MAX:
             raise TooLargeError
-        yield
     return followers
 
 
@@ -149,35 +138,27 @@ def _principal(**pattern: str) -> Any:
     return rbac_pb2.Principal(authenticated={"principal_name": text_matcher(**pattern)})
 
 
-def _allow(policies: Pieces, name: str, principal: bytes, grant: Grant) -> Steps[None]:
-    if permissions := (yield from _permissions(grant)):
-        policy = yield from spliced(
-            rbac_pb2.Policy(), permissions=permissions, principals=[principal]
-        )
-        policies.add((yield from spliced(rbac_pb2.RBAC.PoliciesEntry(key=name), value=[policy])))
-    yield
+def _allow(name: str, conditions: list[Any], grant: Grant) -> Iterator[Any]:
+    if permissions := list(within_limit(_permissions(grant))):
+        policy = {"permissions": permissions, "principals": [{"and_ids": {"ids": conditions}}]}
+        yield rbac_pb2.RBAC.PoliciesEntry(key=name, value=policy)
 
 
-def _permissions(grant: Grant) -> Steps[list[bytes]]:
+def _permissions(grant: Grant) -> Iterator[Any]:
     if grant is True:
-        return [encoded(rbac_pb2.Permission(any=True))]
-    allowed, not_denied = Pieces(), Pieces()
-    for permission in grant or ():
-        matches = yield from _matches(permission)
+        yield rbac_pb2.Permission(any=True)
+        return
+    permissions, not_denied = grant or (), list[Any]()
+    for permission, matches in zip(
+        permissions, within_limit(map(_matches, permissions)), strict=True
+    ):
         if permission.action == ALLOW:
-            allowed.add((yield from _all_of([matches, *not_denied.values])))
+            yield rbac_pb2.Permission(and_rules={"rules": [matches, *not_denied]})
         else:
-            not_denied.add((yield from spliced(rbac_pb2.Permission(), not_rule=[matches])))
-        yield
-    return allowed.values
+            not_denied.append(rbac_pb2.Permission(not_rule=matches))
 
 
-def _all_of(conditions: list[bytes]) -> Steps[bytes]:
-    joined = yield from spliced(rbac_pb2.Permission.Set(), rules=conditions)
-    return (yield from spliced(rbac_pb2.Permission(), and_rules=[joined]))
-
-
-def _matches(permission: IntentionPermission) -> Steps[bytes]:
+def _matches(permission: IntentionPermission) -> Any:
     http = permission.http or IntentionHTTPPermission()
     conditions = path_conditions(http, allows=permission.action == ALLOW)
     for header in http.header or ():
@@ -192,10 +173,6 @@ def _matches(permission: IntentionPermission) -> Steps[bytes]:
         condition = {"header": named_matcher(header.name, text)}
         # Envoy's own inversion would let a caller pass a denial by leaving the header out.
         conditions.append({"not_rule": condition} if header.invert else condition)
-        yield
     if http.methods:
         conditions.append({"header": method_matcher(http.methods)})
-    rows = yield from mapped(
-        conditions or [{"any": True}], lambda row: encoded(rbac_pb2.Permission(**row))
-    )
-    return (yield from _all_of(rows))
+    return rbac_pb2.Permission(and_rules={"rules": conditions or [{"any": True}]})

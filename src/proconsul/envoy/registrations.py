@@ -14,28 +14,19 @@ from proconsul.domain.catalog import (
     NodeService,
 )
 from proconsul.domain.mesh_rules import health_of
-from proconsul.domain.row_bytes import checks_cost
 from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.settings import Settings
 from proconsul.util.address import is_ip
-from proconsul.util.steps import UNITS_PER_ROW, UNITS_PER_STEP, Steps, ordered
 
 ANY_ADDRESS = "0.0.0.0"  # an address to listen on, as in the reference
 
 
 def endpoints_of(
     nodes: Iterable[CheckServiceNode], *, wan: bool, only_passing: bool = False
-) -> Steps[tuple[Endpoint, ...]]:
+) -> tuple[Endpoint, ...]:
     """Returns the addresses of instances, sorted and without duplicates."""
-    found, units = dict[Endpoint, None](), 0
-    for node in nodes:
-        found[endpoint_of(node, wan=wan, only_passing=only_passing)] = None
-        units += UNITS_PER_ROW + checks_cost(node)
-        if units >= UNITS_PER_STEP:
-            units = 0
-            yield
-    return tuple((yield from ordered(list(found))))
+    return tuple(sorted({endpoint_of(node, wan=wan, only_passing=only_passing) for node in nodes}))
 
 
 def endpoint_of(node: CheckServiceNode, *, wan: bool, only_passing: bool = False) -> Endpoint:

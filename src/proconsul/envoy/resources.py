@@ -11,15 +11,16 @@ Envoy that reconnects is therefore sent nothing that it has already. The idea is
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
 from google.protobuf import any_pb2
 
-from proconsul.envoy.encoding import BYTES_PER_STEP, TYPE_PREFIX, encoded, spliced
-from proconsul.util.steps import Steps
-
+TYPE_PREFIX = "type.googleapis.com/"
+RESOURCE_BYTES_MAX = 4 << 20
+"""The limit for the rules, filter chains or routes of a resource. They can grow with the square of the config
+entries, and every proxy holds a copy."""
 _VERSION_BYTES = 12
 CLUSTER = TYPE_PREFIX + "envoy.config.cluster.v3.Cluster"
 ENDPOINT = TYPE_PREFIX + "envoy.config.endpoint.v3.ClusterLoadAssignment"
@@ -53,10 +54,9 @@ class Resource:
 
     @classmethod
     def of(cls, name: str, message: Any) -> Resource:
-        """Serialises a small protobuf message."""
-        value = packed(message)
-        version = hashlib.blake2b(value.value, digest_size=_VERSION_BYTES).hexdigest()
-        return cls(value.type_url, name, version, value.value)
+        """Serialises a protobuf message."""
+        body, type_url = encoded(message), TYPE_PREFIX + message.DESCRIPTOR.full_name
+        return cls(type_url, name, digest_of(body, _VERSION_BYTES), body)
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,33 +69,47 @@ class ResourceSet:
     """What had to be left out, and why. For the log."""
 
     @classmethod
-    def of(cls, resources: Iterable[Resource]) -> ResourceSet:
+    def of(cls, resources: Iterable[Resource], problems: tuple[str, ...] = ()) -> ResourceSet:
         """Sorts resources by their types. Of two with the same type and name, the first one stays."""
         by_type: dict[str, dict[str, Resource]] = {}
         for resource in resources:
             by_type.setdefault(resource.type_url, {}).setdefault(resource.name, resource)
-        return cls(by_type)
+        return cls(by_type, problems)
 
     def of_type(self, type_url: str) -> Mapping[str, Resource]:
         """The resources of a type by name. Empty for a type that the set does not have."""
         return self.by_type.get(type_url, {})
 
 
-def large_resource(name: str, message: Any, **fields: Sequence[bytes]) -> Steps[Resource]:
-    """Returns the resource for a small message and the encoded values of its large fields."""
-    body = yield from spliced(message, **fields)
-    version = yield from digest_of(body, _VERSION_BYTES)
-    return Resource(TYPE_PREFIX + message.DESCRIPTOR.full_name, name, version, body)
+class TooLargeError(ValueError):
+    """A resource would exceed `RESOURCE_BYTES_MAX`."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            f"Envoy's configuration would exceed {RESOURCE_BYTES_MAX >> 20} MiB, so use fewer "
+            "intentions, permissions, subsets, routes, splits or filter chains"
+        )
 
 
-def digest_of(data: bytes, digest_bytes: int) -> Steps[str]:
+def within_limit(messages: Iterable[Any]) -> Iterator[Any]:
+    """Yields the messages. Raises `TooLargeError` as soon as they exceed `RESOURCE_BYTES_MAX` together."""
+    size = 0
+    for message in messages:
+        size += message.ByteSize()
+        if size > RESOURCE_BYTES_MAX:
+            raise TooLargeError
+        yield message
+
+
+def encoded(message: Any) -> bytes:
+    """Serialises a message deterministically."""
+    result: bytes = message.SerializeToString(deterministic=True)
+    return result
+
+
+def digest_of(data: bytes, digest_bytes: int) -> str:
     """Returns a hash in hexadecimal digits."""
-    digest = hashlib.blake2b(digest_size=digest_bytes)
-    for start in range(0, len(data), BYTES_PER_STEP):
-        if start:
-            yield
-        digest.update(data[start : start + BYTES_PER_STEP])
-    return digest.hexdigest()
+    return hashlib.blake2b(data, digest_size=digest_bytes).hexdigest()
 
 
 def packed(message: Any) -> any_pb2.Any:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from envoy.config.route.v3 import route_components_pb2
@@ -14,31 +14,35 @@ from proconsul.domain.config_entries.kinds import (
 )
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain, DiscoveryRoute
 from proconsul.envoy.clusters import HTTP2_PROTOCOLS, duration
-from proconsul.envoy.encoding import Pieces, encoded, spliced
 from proconsul.envoy.listeners import CONNECT_BACKOFF_S, attempts_of
 from proconsul.envoy.names import UNREACHED_HEADER, entry_cluster
-from proconsul.util.steps import Steps
+from proconsul.envoy.resources import (
+    within_limit,
+)
 
 
-def virtual_host(chain: CompiledDiscoveryChain, domains: Sequence[str]) -> Steps[bytes]:
-    """Returns the encoded routes of requests for a service. Raises `TooLargeError`."""
-    nodes, attempts, routes = chain.nodes or {}, attempts_of(chain), Pieces()
-    for route in nodes[chain.start_node].routes or [DiscoveryRoute(next_node=chain.start_node)]:
-        message = yield from _route(chain, route, attempts)
-        if chain.protocol in HTTP2_PROTOCOLS and not message.route.HasField("timeout"):
-            routes.add(encoded(_for_grpc(message)))
-        routes.add(encoded(message))
-        yield
+def virtual_host(chain: CompiledDiscoveryChain, domains: Sequence[str]) -> Any:
+    """Returns the routes of requests for a service. Raises `TooLargeError`."""
     host = route_components_pb2.VirtualHost(name=chain.service_name, domains=domains)
     # An application that passes the header on would make its own callers repeat an executed request.
     host.response_headers_to_remove.append(UNREACHED_HEADER)
-    return (yield from spliced(host, routes=routes.values))
+    host.routes.extend(within_limit(_routes(chain)))
+    return host
 
 
-def _route(chain: CompiledDiscoveryChain, route: DiscoveryRoute, attempts: int) -> Steps[Any]:
+def _routes(chain: CompiledDiscoveryChain) -> Iterator[Any]:
+    nodes, attempts = chain.nodes or {}, attempts_of(chain)
+    for route in nodes[chain.start_node].routes or [DiscoveryRoute(next_node=chain.start_node)]:
+        message = _route(chain, route, attempts)
+        if chain.protocol in HTTP2_PROTOCOLS and not message.route.HasField("timeout"):
+            yield _for_grpc(message)
+        yield message
+
+
+def _route(chain: CompiledDiscoveryChain, route: DiscoveryRoute, attempts: int) -> Any:
     definition, message = route.definition or ServiceRoute(), route_components_pb2.Route()
     wanted = (definition.match and definition.match.http) or ServiceRouteHTTPMatch()
-    yield from _set_match(message.match, wanted)
+    _set_match(message.match, wanted)
     action = message.route
     _set_options(action, definition.destination or ServiceRouteDestination(), attempts)
     splits = (chain.nodes or {})[route.next_node].splits
@@ -49,7 +53,6 @@ def _route(chain: CompiledDiscoveryChain, route: DiscoveryRoute, attempts: int) 
         action.weighted_clusters.clusters.add(
             name=entry_cluster(chain, split.next_node), weight=weight
         )
-        yield
     return message
 
 
@@ -81,7 +84,7 @@ def method_matcher(methods: Sequence[str]) -> dict[str, Any]:
     return named_matcher(":method", text_matcher(regex="|".join(methods)))
 
 
-def _set_match(match: Any, wanted: ServiceRouteHTTPMatch) -> Steps[None]:
+def _set_match(match: Any, wanted: ServiceRouteHTTPMatch) -> None:
     if wanted.path_exact:
         match.path = wanted.path_exact
     elif wanted.path_regex:
@@ -93,13 +96,11 @@ def _set_match(match: Any, wanted: ServiceRouteHTTPMatch) -> Steps[None]:
             exact=header.exact, prefix=header.prefix, suffix=header.suffix, regex=header.regex
         )
         match.headers.add(**named_matcher(header.name, text), invert_match=header.invert)
-        yield
     if wanted.methods:
         match.headers.add(**method_matcher(wanted.methods))
     for parameter in wanted.query_param or ():
         text = text_matcher(exact=parameter.exact, regex=parameter.regex)
         match.query_parameters.add(**named_matcher(parameter.name, text))
-        yield
 
 
 def _set_options(action: Any, destination: ServiceRouteDestination, attempts: int) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from msgspec import Struct
@@ -18,7 +18,6 @@ from proconsul.domain.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.envoy import clusters, tls
 from proconsul.envoy.assembly import Assembly, Part
-from proconsul.envoy.encoding import Pieces, encoded, spliced
 from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.escape_hatches import parse_resource
 from proconsul.envoy.http import http_filter, routes_resource, single_route
@@ -26,11 +25,15 @@ from proconsul.envoy.inbound import Inbound, add_inbound, caller_check, connecti
 from proconsul.envoy.listeners import Bind, inspecting_listener, new_listener, upstream_tcp_filter
 from proconsul.envoy.names import target_cluster
 from proconsul.envoy.rbac import Access
-from proconsul.envoy.resources import Resource, ResourceSet, large_resource
+from proconsul.envoy.resources import (
+    RESOURCE_BYTES_MAX,
+    Resource,
+    ResourceSet,
+    TooLargeError,
+)
 from proconsul.envoy.routes import virtual_host
 from proconsul.envoy.settings import Settings
 from proconsul.envoy.upstreams import Upstream, add_clusters
-from proconsul.util.steps import Steps
 
 PUBLIC_LISTENER = "public_listener"
 LOCAL_APP = "local_app"
@@ -53,26 +56,26 @@ class SidecarSnapshot(Struct, frozen=True):
     """Exposed checks may be called only from there, and from the loopback."""
 
 
-def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Steps[ResourceSet]:
+def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> ResourceSet:
     """Returns all Envoy resources of a sidecar. Equal snapshots give equal bytes."""
     service, config, protocol = snapshot.leaf.service, snapshot.config, snapshot.protocol
     settings = Settings(config)
     timeout_s = settings.seconds("local_request_timeout_ms")
     inbound = Inbound(PUBLIC_LISTENER, service, protocol, snapshot.access, LOCAL_APP, (), timeout_s)
-    yield from assembly.add(service, tls.secrets, snapshot.trust, snapshot.leaf)
-    yield from assembly.add(LOCAL_APP, _application, snapshot.application, protocol, config)
+    assembly.add(service, tls.secrets, snapshot.trust, snapshot.leaf)
+    assembly.add(LOCAL_APP, _application, snapshot.application, protocol, config)
     if settings.text("envoy_public_listener_json"):
-        yield from assembly.add(PUBLIC_LISTENER, _custom_public_listener, inbound, config)
-    elif chains := (yield from add_inbound(assembly, inbound)):
-        yield from assembly.add(PUBLIC_LISTENER, _public_listener, snapshot.public, chains)
+        assembly.add(PUBLIC_LISTENER, _custom_public_listener, inbound, config)
+    elif chains := add_inbound(assembly, inbound):
+        assembly.add(PUBLIC_LISTENER, _public_listener, snapshot.public, chains)
     for bind, upstream in _usable_upstreams(snapshot, assembly):
         key = (service, bind.name)
-        yield from assembly.share_group(bind.listener, key, add_clusters, service, upstream)
+        assembly.share_group(bind.listener, key, add_clusters, service, upstream)
         hatches = upstream.config if upstream.config and upstream.is_plain else None
-        yield from assembly.add(bind.listener, _upstream_listener, bind, upstream.chain, hatches)
+        assembly.add(bind.listener, _upstream_listener, bind, upstream.chain, hatches)
     for path in snapshot.exposed:
         hosts = (snapshot.public.host, snapshot.application.host, snapshot.agent_address)
-        yield from assembly.add(f"exposed port {path.listener_port}", _exposed, path, *hosts)
+        assembly.add(f"exposed port {path.listener_port}", _exposed, path, *hosts)
     return assembly.finish()
 
 
@@ -91,15 +94,19 @@ def _usable_upstreams(snapshot: SidecarSnapshot, assembly: Assembly) -> list[tup
         elif "envoy_cluster_json" in hatches:
             owners = owners or _cluster_owners(snapshot)
             (target,) = upstream.targets.values()
-            try:
-                name = parse_resource(settings, "envoy_cluster_json").name
-                if owners.setdefault(name, target.identity) != target.identity:
-                    raise ValueError(f"{name} leads elsewhere, so rename it in envoy_cluster_json")
-            except ValueError as error:
-                assembly.leave_out(bind.listener, error)
+            name = assembly.share(bind.listener, bind.name, _custom_cluster_name, upstream.config)
+            if name is None:
+                continue
+            if owners.setdefault(name, target.identity) != target.identity:
+                reason = f"{name} leads elsewhere, so rename it in envoy_cluster_json"
+                assembly.leave_out(bind.listener, reason)
                 continue
         usable.append((bind, upstream))
     return usable
+
+
+def _custom_cluster_name(config: Mapping[str, Any] | None) -> str:
+    return str(parse_resource(Settings(config), "envoy_cluster_json").name)
 
 
 def _cluster_owners(snapshot: SidecarSnapshot) -> dict[str, str]:
@@ -122,34 +129,24 @@ def _application(endpoint: Endpoint, protocol: str, config: Mapping[str, Any] | 
 
 
 def _public_listener(bind: Bind, chains: list[bytes]) -> Part:
-    yield (
-        yield from large_resource(bind.listener, inspecting_listener(bind), filter_chains=chains)
-    )
+    yield Resource.of(bind.listener, inspecting_listener(bind, chains))
 
 
 def _custom_public_listener(inbound: Inbound, config: Mapping[str, Any] | None) -> Part:
     """The operator's own listener gets mutual TLS and intentions, too."""
     listener = parse_resource(Settings(config), "envoy_public_listener_json")
-    guard = yield from connection_guard(inbound.access)
-    callers = yield from caller_check(inbound.access)
-    socket = yield from tls.accepting(inbound.service, callers=callers)
-
-    def guarded(originals: Iterable[Any]) -> Steps[list[bytes]]:
-        chains = Pieces()
-        for chain in originals:
-            chain.ClearField("transport_socket")
-            chains.add((yield from spliced(chain, filters=[guard], transport_socket=[socket])))
-            yield
-        return chains.values
-
-    has_default = listener.HasField("default_filter_chain")
-    fields = {
-        "filter_chains": (yield from guarded(listener.filter_chains)),
-        "default_filter_chain": (yield from guarded([listener.default_filter_chain] * has_default)),
-    }
-    for field in fields:
-        listener.ClearField(field)
-    yield (yield from large_resource(listener.name, listener, **fields))
+    guard = connection_guard(inbound.access)
+    callers = caller_check(inbound.access)
+    socket = tls.accepting(inbound.service, callers=callers)
+    chains = [*listener.filter_chains]
+    if listener.HasField("default_filter_chain"):
+        chains.append(listener.default_filter_chain)
+    if len(chains) * (guard.ByteSize() + socket.ByteSize()) > RESOURCE_BYTES_MAX:
+        raise TooLargeError
+    for chain in chains:
+        chain.filters.insert(0, guard)
+        chain.transport_socket.CopyFrom(socket)
+    yield Resource.of(listener.name, listener)
 
 
 def _upstream_listener(
@@ -159,8 +156,8 @@ def _upstream_listener(
     if settings.text("envoy_listener_json"):
         listener = parse_resource(settings, "envoy_listener_json")
     elif chain.protocol in HTTP_PROTOCOLS:
-        host = yield from virtual_host(chain, ["*"])
-        yield (yield from routes_resource(listener.name, [host]))
+        host = virtual_host(chain, ["*"])
+        yield routes_resource(listener.name, [host])
         proxy = http_filter(f"upstream_{bind.name}", chain.protocol, listener.name)
         listener.filter_chains.add(filters=[proxy])
     else:
@@ -175,8 +172,8 @@ def _exposed(path: ExposePath, host: str, application: str, agent: str) -> Part:
     endpoint = Endpoint(application, path.local_path_port)
     yield clusters.local_cluster(cluster, endpoint, clusters.CONNECT_TIMEOUT_S, protocol)
     listener = new_listener(Bind(f"exposed_path_{name}", host, path.listener_port), "INBOUND")
-    route = encoded(single_route(cluster, 0, path.path or "/"))
-    yield (yield from routes_resource(listener.name, [route]))
+    route = single_route(cluster, 0, path.path or "/")
+    yield routes_resource(listener.name, [route])
     proxy = http_filter(f"exposed_path_filter_{name}_{path.listener_port}", protocol, listener.name)
     match = listener.filter_chains.add(filters=[proxy]).filter_chain_match
     for caller in sorted({"127.0.0.0/8", "::1", agent}) if path.parsed_from_check else ():

@@ -12,14 +12,16 @@ from dataclasses import dataclass
 from proconsul.domain.gateways import GatewayService
 from proconsul.envoy import clusters, tls
 from proconsul.envoy.assembly import Assembly, Part
-from proconsul.envoy.encoding import RESOURCE_BYTES_MAX, TooLargeError
 from proconsul.envoy.endpoints import Endpoint, Priority
 from proconsul.envoy.inbound import Inbound, add_inbound
 from proconsul.envoy.listeners import SERVICE_ATTEMPTS_MAX, Bind, gateway_listeners
 from proconsul.envoy.names import SHADOWED, is_valid_sni, service_sni
 from proconsul.envoy.rbac import Access
-from proconsul.envoy.resources import ResourceSet
-from proconsul.util.steps import Steps
+from proconsul.envoy.resources import (
+    RESOURCE_BYTES_MAX,
+    ResourceSet,
+    TooLargeError,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,20 +51,20 @@ class TerminatingGatewaySnapshot:
 
 def terminating_gateway_resources(
     snapshot: TerminatingGatewaySnapshot, assembly: Assembly
-) -> Steps[ResourceSet]:
+) -> ResourceSet:
     """Returns all Envoy resources of a terminating gateway. Equal snapshots give equal bytes."""
     inbounds: dict[str, Inbound] = {}
     # Shorter names come first, so that the subset `v1` of `db` is before the service `v1.db`.
     for service in sorted(snapshot.services, key=lambda service: service.leaf.service.count(".")):
         name = service.leaf.service
-        yield from assembly.add(name, tls.secrets, snapshot.trust, service.leaf)
+        assembly.add(name, tls.secrets, snapshot.trust, service.leaf)
         for subset in sorted(service.subsets):
             sni = service_sni(name, snapshot.datacenter, snapshot.trust.domain, subset=subset)
             if sni in inbounds and inbounds[sni].service.lower() != name.lower():
                 assembly.leave_out(name, SHADOWED)
             if sni in inbounds or not is_valid_sni(sni):
                 continue
-            yield from assembly.add(sni, _cluster, sni, service, subset, snapshot.is_dns_logical)
+            assembly.add(sni, _cluster, sni, service, subset, snapshot.is_dns_logical)
             inbounds[sni] = Inbound(
                 name=f"terminating_gateway_default_{name}_default",
                 service=name,
@@ -73,27 +75,25 @@ def terminating_gateway_resources(
                 connect_attempts=SERVICE_ATTEMPTS_MAX,
                 bytes_max=RESOURCE_BYTES_MAX // len(service.subsets),
             )
-    chains = yield from _add_inbounds(assembly, inbounds.values())
-    yield from assembly.add(
-        "the listener", gateway_listeners, snapshot.binds, "terminating_gateway", chains
-    )
+    chains = _add_inbounds(assembly, inbounds.values())
+    assembly.add("the listener", gateway_listeners, snapshot.binds, "terminating_gateway", chains)
     return assembly.finish()
 
 
-def _add_inbounds(assembly: Assembly, inbounds: Iterable[Inbound]) -> Steps[list[bytes]]:
+def _add_inbounds(assembly: Assembly, inbounds: Iterable[Inbound]) -> list[bytes]:
     """Returns the filter chains. If they are too large, the chains for single callers are dropped first."""
     every: dict[str, list[bytes]] = {}
     needed: dict[str, list[bytes]] = {}
     size = 0
     for inbound in inbounds:
-        chains = yield from add_inbound(assembly, inbound)
+        chains = add_inbound(assembly, inbound)
         every.setdefault(inbound.service, []).extend(chains)
         needed.setdefault(inbound.service, []).extend(chains[:1])
         size += sum(map(len, chains))
     if size <= RESOURCE_BYTES_MAX:
-        return (yield from assembly.fitting(every))
+        return assembly.fit(every)
     assembly.leave_out("the filter chain of each caller", TooLargeError())
-    return (yield from assembly.fitting(needed))
+    return assembly.fit(needed)
 
 
 def _cluster(name: str, service: ExternalService, subset: str, is_dns_logical: bool) -> Part:
@@ -102,7 +102,4 @@ def _cluster(name: str, service: ExternalService, subset: str, is_dns_logical: b
         alpn = () if service.protocol == "tcp" else clusters.alpn_of(service.protocol)
         cluster.transport_socket.CopyFrom(tls.calling_external(service.link, alpn))
     priorities = (Priority(service.subsets[subset]),)
-    resources = yield from clusters.with_endpoints(
-        cluster, priorities, is_dns_logical=is_dns_logical
-    )
-    yield from resources
+    return clusters.with_endpoints(cluster, priorities, is_dns_logical=is_dns_logical)

@@ -16,9 +16,12 @@ from envoy.extensions.transport_sockets.tls.v3 import common_pb2, secret_pb2, tl
 
 from proconsul.domain.gateways import GatewayService
 from proconsul.envoy.assembly import Part
-from proconsul.envoy.encoding import Pieces, encoded, spliced, spliced_any
-from proconsul.envoy.resources import FROM_AGENT, Resource, packed
-from proconsul.util.steps import Steps
+from proconsul.envoy.resources import (
+    FROM_AGENT,
+    Resource,
+    packed,
+    within_limit,
+)
 
 ROOTS_SECRET = "roots"
 _SOCKET = "envoy.transport_sockets.tls"
@@ -52,15 +55,15 @@ def secrets(trust: Trust, leaf: Leaf) -> Part:
     yield Resource.of(own.name, own)
 
 
-def accepting(service: str, *, callers: bytes | None, alpn: Sequence[str] = ()) -> Steps[bytes]:
-    """Returns the encoded transport socket of a listener that shows the certificate of `service`.
+def accepting(service: str, *, callers: Any | None, alpn: Sequence[str] = ()) -> Any:
+    """Returns the transport socket of a listener that shows the certificate of `service`.
 
     `callers` is the `validation` of their certificates, or None if they need none.
     """
     context = tls_pb2.DownstreamTlsContext()
     if callers is not None:
         context.require_client_certificate.value = True
-    return (yield from _socket(context, _common(service, alpn), callers))
+    return _socket(context, _common(service, alpn), callers)
 
 
 def calling(
@@ -70,19 +73,19 @@ def calling(
     alpn: Sequence[str],
     *,
     awaits_application: bool = False,
-) -> Steps[bytes]:
-    """Returns the encoded socket by which `service` calls one of the SPIFFE `identities`, or anybody.
+) -> Any:
+    """Returns the socket by which `service` calls one of the SPIFFE `identities`, or anybody.
 
     With `awaits_application`, the handshake fails if the called Envoy cannot connect to its TCP application.
     That Envoy answers the first message at once, but reads no second one before it has connected. So the
     caller begins with a curve that Envoy does not prefer, and is asked again (RFC 8446, 4.1.4).
     """
     # The catalog finds a service regardless of case.
-    called = yield from validation({"exact": uri, "ignore_case": True} for uri in identities)
+    called = validation({"exact": uri, "ignore_case": True} for uri in identities)
     common = _common(service, alpn)
     if awaits_application:
         common.tls_params.ecdh_curves.extend(("P-256", "X25519"))
-    return (yield from _socket(tls_pb2.UpstreamTlsContext(sni=sni), common, called))
+    return _socket(tls_pb2.UpstreamTlsContext(sni=sni), common, called)
 
 
 def calling_external(link: GatewayService, alpn: Sequence[str]) -> Any:
@@ -102,22 +105,17 @@ def calling_external(link: GatewayService, alpn: Sequence[str]) -> Any:
     return base_pb2.TransportSocket(name=_SOCKET, typed_config=packed(context))
 
 
-def validation(identities: Iterable[Any]) -> Steps[bytes]:
-    """Returns the encoded check of a peer's certificate. Raises `TooLargeError`.
+def validation(identities: Iterable[Any]) -> Any:
+    """Returns the check of a peer's certificate. Raises `TooLargeError`.
 
     The peer's SPIFFE ID has to fit one of the matchers, if there are any.
     """
-    names = Pieces()
-    for matcher in identities:
-        names.add(encoded(common_pb2.SubjectAltNameMatcher(san_type="URI", matcher=matcher)))
-        yield
-    check = yield from spliced(
-        common_pb2.CertificateValidationContext(), match_typed_subject_alt_names=names.values
+    names = (
+        common_pb2.SubjectAltNameMatcher(san_type="URI", matcher=matcher) for matcher in identities
     )
-    combined = tls_pb2.CommonTlsContext.CombinedCertificateValidationContext(
-        validation_context_sds_secret_config=_sds(ROOTS_SECRET)
+    return common_pb2.CertificateValidationContext(
+        match_typed_subject_alt_names=within_limit(names)
     )
-    return (yield from spliced(combined, default_validation_context=[check]))
 
 
 def _common(service: str, alpn: Sequence[str]) -> Any:
@@ -136,7 +134,10 @@ def _sds(name: str) -> Any:
     return secret_pb2.SdsSecretConfig(name=name, sds_config=FROM_AGENT)
 
 
-def _socket(context: Any, common: Any, peers: bytes | None) -> Steps[bytes]:
-    checked = yield from spliced(common, combined_validation_context=[peers] if peers else [])
-    settings = yield from spliced_any(context, common_tls_context=[checked])
-    return (yield from spliced(base_pb2.TransportSocket(name=_SOCKET), typed_config=[settings]))
+def _socket(context: Any, common: Any, peers: Any | None) -> Any:
+    context.common_tls_context.CopyFrom(common)
+    if peers is not None:
+        combined = context.common_tls_context.combined_validation_context
+        combined.default_validation_context.CopyFrom(peers)
+        combined.validation_context_sds_secret_config.CopyFrom(_sds(ROOTS_SECRET))
+    return base_pb2.TransportSocket(name=_SOCKET, typed_config=packed(context))

@@ -25,7 +25,6 @@ from proconsul.envoy.escape_hatches import parse_resource
 from proconsul.envoy.names import entry_cluster, source_hint, target_cluster
 from proconsul.envoy.resources import Resource, packed
 from proconsul.envoy.settings import Settings
-from proconsul.util.steps import Steps
 
 FAILOVER_TIMEOUT_S = 0.75
 """The default connect timeout if there is another endpoint. TCP and TLS take up to three round trips."""
@@ -93,7 +92,7 @@ class _Cluster(Struct, frozen=True):
     is_plain: bool
 
 
-def add_clusters(assembly: Assembly, source: str, upstream: Upstream) -> Steps[None]:
+def add_clusters(assembly: Assembly, source: str, upstream: Upstream) -> None:
     """Adds the clusters by which the service `source` calls an upstream, with their endpoints."""
     chain = upstream.chain
     for key, node in sorted((chain.nodes or {}).items()):
@@ -107,10 +106,10 @@ def add_clusters(assembly: Assembly, source: str, upstream: Upstream) -> Steps[N
         best = next((number for number, stage in enumerate(stages) if stage[0].is_healthy), 0)
         for number, name in enumerate(names):
             remaining = stages[number or best :]
-            yield from _add_stage(assembly, name, source, upstream, node.resolver, remaining)
+            _add_stage(assembly, name, source, upstream, node.resolver, remaining)
         if (entry := entry_cluster(chain, key)) != first:
             order = [first, *names[best + 1 :], *names[1 : best + 1]]
-            yield from assembly.add(entry, _aggregate, entry, order)
+            assembly.add(entry, _aggregate, entry, order)
 
 
 def _stages(upstream: Upstream, resolver: DiscoveryResolver) -> list[list[Target]]:
@@ -133,7 +132,7 @@ def _add_stage(
     upstream: Upstream,
     resolver: DiscoveryResolver,
     stages: Sequence[Sequence[Target]],
-) -> Steps[None]:
+) -> None:
     """Adds the cluster for the first of `stages`."""
     targets = stages[0]
     has_fallback = any(stage[0].is_healthy for stage in stages[1:])
@@ -153,15 +152,15 @@ def _add_stage(
         is_plain=upstream.is_plain,
     )
     # Endpoints change often. If they are a part of their own, the cluster is not computed again.
-    are_separate = yield from assembly.add(name, _separate_endpoints, cluster, targets)
-    yield from assembly.add(name, _cluster, cluster, () if are_separate else targets)
+    are_separate = assembly.add(name, _separate_endpoints, cluster, targets)
+    assembly.add(name, _cluster, cluster, () if are_separate else targets)
 
 
 def _separate_endpoints(wanted: _Cluster, targets: Sequence[Target]) -> Part:
     """Yields nothing if the endpoints are unknown or have host names, or for an escape hatch."""
     is_known = any(target.endpoints is not None for target in targets)
     if is_known and not Settings(wanted.config).text("envoy_cluster_json"):
-        endpoints, has_names = yield from assignment(wanted.name, _priorities(targets))
+        endpoints, has_names = assignment(wanted.name, _priorities(targets))
         if not has_names:
             yield endpoints
 
@@ -177,19 +176,19 @@ def _cluster(wanted: _Cluster, targets: Sequence[Target]) -> Part:
     alpn = (source_hint(wanted.source), *clusters.alpn_of(wanted.protocol))
     if wanted.is_plain and settings.text("envoy_cluster_json"):
         cluster = parse_resource(settings, "envoy_cluster_json")
-        socket = yield from tls.calling(wanted.source, wanted.sni, wanted.identities, alpn)
-        cluster.transport_socket.ParseFromString(socket)
+        socket = tls.calling(wanted.source, wanted.sni, wanted.identities, alpn)
+        cluster.transport_socket.CopyFrom(socket)
         yield Resource.of(cluster.name, cluster)
         if cluster.type == cluster_pb2.Cluster.EDS:
             name = cluster.eds_cluster_config.service_name or cluster.name
-            yield (yield from assignment(name, priorities))[0]
+            yield assignment(name, priorities)[0]
         return
     cluster = clusters.new_cluster(wanted.name, wanted.connect_timeout_s, wanted.protocol)
     awaits = wanted.protocol not in HTTP_PROTOCOLS and wanted.has_other_instances
-    socket = yield from tls.calling(
+    socket = tls.calling(
         wanted.source, wanted.sni, wanted.identities, alpn, awaits_application=awaits
     )
-    cluster.transport_socket.ParseFromString(socket)
+    cluster.transport_socket.CopyFrom(socket)
     cluster.common_lb_config.healthy_panic_threshold.value = 0  # critical instances get no calls
     if wanted.protocol in clusters.HTTP2_PROTOCOLS and wanted.fails_over:
         # All calls share one connection, so only a ping shows that the route is dead.
@@ -202,7 +201,7 @@ def _cluster(wanted: _Cluster, targets: Sequence[Target]) -> Part:
     for ours, theirs in _LIMITS.items():
         if (limit := settings.block("limits").number(ours)) is not None:
             getattr(cluster.circuit_breakers.thresholds[0], theirs).value = limit
-    resources = yield from clusters.with_endpoints(cluster, priorities)
+    resources = clusters.with_endpoints(cluster, priorities)
     is_known = any(target.endpoints is not None for target in targets)
     yield from resources if is_known else resources[:1]
 

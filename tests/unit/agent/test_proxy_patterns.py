@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from envoy.config.route.v3.route_components_pb2 import VirtualHost
 from proxy_support import chain_of
 
 from proconsul.agent.proxies.patterns import usable_chain
@@ -25,9 +24,7 @@ def test_only_routes_with_a_wrong_condition_are_left_out() -> None:
         kinds.ProxyConfigEntry(kinds.PROXY_DEFAULTS, "global", {"protocol": "http"}),
         kinds.ServiceRouterConfigEntry(kinds.SERVICE_ROUTER, "db", routes),
     )
-    host = VirtualHost.FromString(
-        run_to_completion(virtual_host(run_to_completion(usable_chain(chain)), ["*"]))
-    )
+    host = virtual_host(run_to_completion(usable_chain(chain)), ["*"])
     assert [route.match.safe_regex.regex for route in host.routes] == [
         r"\p{Greek}",
         "a{900}b{900}c{900}",

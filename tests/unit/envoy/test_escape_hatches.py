@@ -1,27 +1,22 @@
-"""Listeners and clusters that operators write as JSON are parsed before the steps that use them."""
+"""Listeners and clusters that operators write as JSON."""
 
 from __future__ import annotations
 
 import pytest
-from google.protobuf import json_format
 
 from proconsul.domain.catalog import ConnectProxyConfig, Upstream
-from proconsul.envoy.escape_hatches import has_resources, parse_resource, with_parsed_resources
+from proconsul.envoy.escape_hatches import has_resources, parse_resource
 from proconsul.envoy.settings import Settings
 
 
-def test_parsed_settings_give_their_messages_and_errors_without_parsing_again(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_settings_give_their_messages_or_errors() -> None:
     proxy = ConnectProxyConfig(
         config={"Envoy_Local_Cluster_JSON": '{"name": "own"}', "protocol": "http"},
         upstreams=[Upstream(config={"envoy_listener_json": "{"}), Upstream()],
     )
     assert has_resources(proxy)
-    parsed = with_parsed_resources(proxy)
-    monkeypatch.delattr(json_format, "ParseDict")
-    assert parsed.upstreams is not None
-    own, upstream = Settings(parsed.config), Settings(parsed.upstreams[0].config)
+    assert proxy.upstreams is not None
+    own, upstream = Settings(proxy.config), Settings(proxy.upstreams[0].config)
     assert (parse_resource(own, "envoy_local_cluster_json").name, own.text("protocol")) == (
         "own",
         "http",

@@ -27,7 +27,6 @@ from proconsul.envoy.mesh_gateway import (
     mesh_gateway_resources,
 )
 from proconsul.envoy.resources import CLUSTER, ENDPOINT, LISTENER, ResourceSet
-from proconsul.util.steps import run_to_completion
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "envoy" / "mesh_gateway.json"
 BY_NAME = "the cluster with the server name"
@@ -54,7 +53,7 @@ SNAPSHOT = MeshGatewaySnapshot(
 
 
 def resources_of(snapshot: MeshGatewaySnapshot) -> ResourceSet:
-    return run_to_completion(mesh_gateway_resources(snapshot, Assembly()))
+    return mesh_gateway_resources(snapshot, Assembly())
 
 
 def decoded(resources: ResourceSet) -> dict[str, Any]:

@@ -12,7 +12,6 @@ from proconsul.envoy.assembly import Assembly
 from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.resources import CLUSTER
 from proconsul.envoy.upstreams import Target, Upstream, add_clusters
-from proconsul.util.steps import run_to_completion
 
 FIRST = "db.default.dc1.internal.t.consul"
 SECOND = f"failover-target~1~{FIRST}"
@@ -30,7 +29,7 @@ def clusters(
         "db.default.dc2": Target("dc2", "abroad", "", (Endpoint("10.0.0.2", 1),), by_gateway),
     }
     assembly = Assembly()
-    run_to_completion(add_clusters(assembly, "web", Upstream(chain_of("db", resolver), targets)))
+    add_clusters(assembly, "web", Upstream(chain_of("db", resolver), targets))
     resources = assembly.finish().of_type(CLUSTER)
     return {name: Cluster.FromString(resource.body) for name, resource in resources.items()}
 

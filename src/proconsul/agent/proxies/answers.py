@@ -60,7 +60,6 @@ class Answers:
         for key in self._listening.keys() - self._asked:
             self._queries.leave(key, self.changed)
             del self._listening[key]
-            yield
         return result
 
     def get(

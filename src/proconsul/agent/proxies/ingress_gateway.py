@@ -31,9 +31,7 @@ def ingress_gateway_snapshot(
     upstreams, served = {}, []
     for link in links:
         with answers.section(f"the service {link.service.name}") as section:
-            section.value = yield from collector.collect(
-                Upstream(destination_name=link.service.name)
-            )
+            section.value = collector.collect(Upstream(destination_name=link.service.name))
         upstream = section.value
         # `*` stands for the services that speak the listener's protocol.
         if upstream and (not link.from_wildcard or upstream.chain.protocol == link.protocol):

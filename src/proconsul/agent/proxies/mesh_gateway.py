@@ -25,7 +25,7 @@ from proconsul.envoy.mesh_gateway import (
 from proconsul.envoy.registrations import binds_of, endpoints_of, exposes_servers, is_dns_logical
 from proconsul.envoy.settings import Settings
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps, ordered
+from proconsul.util.steps import Steps
 
 _ALL = ServiceResolverSubset()
 
@@ -56,8 +56,8 @@ def mesh_gateway_snapshot(
 
 def _local_services(answers: Answers, datacenter: str) -> Steps[list[LocalService]]:
     resolvers, services = answers.get(questions.resolvers) or {}, []
-    by_service = yield from _groups_by_service(answers)
-    for name in (yield from ordered(list(by_service))):
+    by_service = _groups_by_service(answers)
+    for name in sorted(by_service):
         groups, resolver = by_service[name], resolvers.get(name, NO_RESOLVER)
         timeout_s = resolver.connect_timeout_ns / 1e9
         for label, subset in [("", _ALL), *sorted((resolver.subsets or {}).items())]:
@@ -81,7 +81,7 @@ def _local_services(answers: Answers, datacenter: str) -> Steps[list[LocalServic
     return services
 
 
-def _groups_by_service(answers: Answers) -> Steps[dict[str, list[Group]]]:
+def _groups_by_service(answers: Answers) -> dict[str, list[Group]]:
     """Returns the instances that answer for each service, by its name in lower case."""
     found: dict[str, list[Group]] = {}
     for name, registered in (answers.get(mesh_instances) or {}).items():
@@ -94,7 +94,6 @@ def _groups_by_service(answers: Answers) -> Steps[dict[str, list[Group]]]:
                 )
                 for link in links or ():
                     found.setdefault(go_lower(link.service.name), []).append(group)
-        yield
     return found
 
 
@@ -104,4 +103,4 @@ def _subset(groups: Sequence[Group], subset: ServiceResolverSubset) -> Steps[tup
         rows = yield from wanted.rows_in_steps([row for group in groups for row in group.rows])
     except FilterError:  # the agents of its callers log the error
         return ()
-    return (yield from endpoints_of(rows, wan=False, only_passing=subset.only_passing))
+    return endpoints_of(rows, wan=False, only_passing=subset.only_passing)

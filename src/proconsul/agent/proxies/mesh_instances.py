@@ -18,6 +18,7 @@ from proconsul.domain.options import ServiceDumpRequest
 from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.registrations import endpoints_of
 from proconsul.rpc import methods
+from proconsul.runtime.scheduler import run_steps
 from proconsul.util.steps import Steps
 
 PAUSE_PER_SERVICE_S = 20e-6
@@ -53,7 +54,7 @@ async def mesh_instances(query: Query) -> Mapping[str, Registered]:
         answer = await query.next(methods.INTERNAL_SERVICE_DUMP, request)
         # Unless the index has risen, equal versions may stand for other rows.
         is_usable = answer.versions is None or not since or answer.index > since
-        if is_usable and (merged := await query.compute(_merged(known, answer))) is not None:
+        if is_usable and (merged := await run_steps(_merged(known, answer))) is not None:
             return merged
         query.index = 0  # a snapshot was restored, or the token's rights have changed
 
@@ -67,17 +68,15 @@ def _merged(
     for row in answer.nodes or ():
         by_target = changed.setdefault(row.service.service, {})
         by_target.setdefault(catalog.connect_target(row.service), []).append(row)
-        yield
     for name, by_target in changed.items():
-        merged[name] = Registered(versions.get(name), [])
-        for target, rows in by_target.items():
-            merged[name].groups.append(
-                Group(target, rows, (yield from endpoints_of(rows, wan=False)))
-            )
+        groups = [
+            Group(target, rows, endpoints_of(rows, wan=False)) for target, rows in by_target.items()
+        ]
+        merged[name] = Registered(versions.get(name), groups)
+        yield
     for name, version in versions.items():
         if name not in merged:
             if name not in known or known[name].version != version:
                 return None
             merged[name] = known[name]
-        yield
     return merged

@@ -22,7 +22,7 @@ from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.table import Method, QueryT, ResponseT, ResultT
 from proconsul.runtime.clients import BUSY
-from proconsul.runtime.scheduler import run_steps, throttle
+from proconsul.runtime.scheduler import throttle
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.errors import ProconsulError
@@ -102,7 +102,6 @@ class Query:
 
     def __init__(self, queries: Queries, token: str) -> None:
         self.datacenter, self.leaves, self.token = queries.datacenter, queries.leaves, token
-        self.compute = run_steps
         self._caller, self._tests_token = queries.caller, True
         self._failures = self._refusals = 0
         self.listeners: set[asyncio.Event] = set()

@@ -34,6 +34,7 @@ from proconsul.envoy.registrations import endpoint_of, endpoints_of, exposes_ser
 from proconsul.envoy.settings import Settings
 from proconsul.envoy.tls import Leaf, Trust
 from proconsul.rpc import methods
+from proconsul.runtime.scheduler import run_steps
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
 
@@ -82,7 +83,7 @@ async def access(query: Query, service: str, default_allows: bool) -> Access:
     answer = await query.next(methods.INTENTION_MATCH, request, allow_stale=query.value is None)
     if not answer.matches:
         raise ProconsulError("the response has no list of intentions")
-    return await query.compute(access_of(answer.matches[0] or (), default_allows=default_allows))
+    return access_of(answer.matches[0] or (), default_allows=default_allows)
 
 
 async def protocol(query: Query, service: str) -> str:
@@ -99,7 +100,7 @@ async def chain(
     answer = await query.next(methods.DISCOVERY_CHAIN_GET, replace(overrides, name=service))
     if answer.chain is None:
         raise ProconsulError("the response has no discovery chain")
-    return await query.compute(usable_chain(answer.chain, shares_routes=shares_routes))
+    return await run_steps(usable_chain(answer.chain, shares_routes=shares_routes))
 
 
 async def gateway_mode(query: Query, kind: str, name: str) -> str:
@@ -166,7 +167,7 @@ async def instances(
         and (not answer.index or await _has_local_token(query))
     ):
         return None
-    return await _instances(query, service, datacenter, nodes, only_passing=subset.only_passing)
+    return _instances(query, service, datacenter, nodes, only_passing=subset.only_passing)
 
 
 async def _has_local_token(query: Query) -> bool:
@@ -197,10 +198,10 @@ async def prepared_query(query: Query, name: str, datacenter: str) -> Instances:
             return Instances(name, datacenter)
         raise
     nodes = without_ignored_checks(answer.nodes or ())
-    return await _instances(query, answer.service, answer.datacenter, nodes)
+    return _instances(query, answer.service, answer.datacenter, nodes)
 
 
-async def _instances(
+def _instances(
     query: Query,
     service: str,
     datacenter: str,
@@ -209,7 +210,7 @@ async def _instances(
     only_passing: bool = False,
 ) -> Instances:
     wan = datacenter != query.datacenter
-    endpoints = await query.compute(endpoints_of(nodes, wan=wan, only_passing=only_passing))
+    endpoints = endpoints_of(nodes, wan=wan, only_passing=only_passing)
     terminating = frozenset(
         endpoint_of(node, wan=wan, only_passing=only_passing)
         for node in nodes
@@ -224,7 +225,7 @@ async def mesh_gateways(query: Query, datacenter: str) -> tuple[Endpoint, ...]:
         datacenter=datacenter, service_kind=catalog.MESH_GATEWAY, use_service_kind=True
     )
     nodes = (await query.next(methods.INTERNAL_SERVICE_DUMP, request)).nodes or ()
-    return await query.compute(endpoints_of(nodes, wan=datacenter != query.datacenter))
+    return endpoints_of(nodes, wan=datacenter != query.datacenter)
 
 
 async def remote_datacenters(query: Query) -> dict[str, RemoteDatacenter]:
@@ -234,8 +235,8 @@ async def remote_datacenters(query: Query) -> dict[str, RemoteDatacenter]:
     for name, nodes in sorted((answer.datacenter_nodes or {}).items()):
         if name != query.datacenter:
             exposing = [node for node in nodes or () if exposes_servers(node.service)]
-            gateways = await query.compute(endpoints_of(nodes or (), wan=True))
-            for_servers = await query.compute(endpoints_of(exposing, wan=True))
+            gateways = endpoints_of(nodes or (), wan=True)
+            for_servers = endpoints_of(exposing, wan=True)
             found[name] = RemoteDatacenter(name, gateways, for_servers)
     return found
 

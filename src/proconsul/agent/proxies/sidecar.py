@@ -34,7 +34,7 @@ def sidecar_snapshot(
     for wanted in proxy.upstreams or ():
         bind = _bind_of(wanted)
         with answers.section(bind.listener) as upstream:
-            upstream.value = yield from collector.collect(wanted, proxy.mesh_gateway.mode)
+            upstream.value = collector.collect(wanted, proxy.mesh_gateway.mode)
         if upstream.value is not None:
             upstreams.append((bind, upstream.value))
         yield

@@ -9,10 +9,9 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from dataclasses import dataclass
-from functools import partial
 from typing import Any
 
-from msgspec.structs import replace
+from msgspec import msgpack
 
 from proconsul.agent.proxies.answers import Answers
 from proconsul.agent.proxies.ingress_gateway import ingress_gateway_snapshot
@@ -33,20 +32,22 @@ from proconsul.domain.catalog import (
 from proconsul.domain.errors import DomainError
 from proconsul.envoy.assembly import Assembly, SharedParts
 from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
-from proconsul.envoy.escape_hatches import has_resources, with_parsed_resources
+from proconsul.envoy.escape_hatches import has_resources
 from proconsul.envoy.ingress_gateway import ingress_gateway_resources
 from proconsul.envoy.mesh_gateway import mesh_gateway_resources
 from proconsul.envoy.resources import ResourceSet
 from proconsul.envoy.sidecar import sidecar_resources
 from proconsul.envoy.terminating_gateway import terminating_gateway_resources
 from proconsul.runtime.scheduler import checkpoint, run_steps
-from proconsul.runtime.workers import WorkerPool
+from proconsul.runtime.workers import compute
 from proconsul.util.steps import Steps
 
 log = logging.getLogger("proconsul.proxycfg")
 
 PAUSE_S = 0.005
 """The least time between two snapshots of a proxy. Answers that come meanwhile make one snapshot."""
+SMALL_SNAPSHOT_BYTES = 32 * 1024
+"""The resources of a larger snapshot are built on a thread. It has hundreds of endpoints or intentions."""
 RIGHTS_S = 300.0
 """A token is checked again after this time even if nothing changes: it may have been revoked."""
 
@@ -57,8 +58,8 @@ class Kind:
 
     snapshot: Callable[[NodeService, Surroundings, Answers], Steps[Any]]
     """Collects all that the configuration depends on into one value, or None if something is missing."""
-    resources: Callable[[Any, Assembly], Steps[ResourceSet]]
-    """Makes Envoy's resources of such a value, in steps and without looking at anything else."""
+    resources: Callable[[Any, Assembly], ResourceSet]
+    """Builds Envoy's resources from such a value. It is pure, because it may run on a thread."""
 
 
 KINDS: Mapping[str, Kind] = {
@@ -67,6 +68,21 @@ KINDS: Mapping[str, Kind] = {
     TERMINATING_GATEWAY: Kind(terminating_gateway_snapshot, terminating_gateway_resources),
     MESH_GATEWAY: Kind(mesh_gateway_snapshot, mesh_gateway_resources),
 }
+
+
+async def _build(proxy: NodeService, snapshot: Any, assembly: Assembly) -> ResourceSet:
+    """Returns the resources of a proxy. Most take less time to build than to hand to a thread."""
+    build = KINDS[proxy.kind].resources
+    if has_resources(proxy.proxy) or not _is_small(snapshot):
+        return await compute(build, snapshot, assembly)
+    return build(snapshot, assembly)
+
+
+def _is_small(snapshot: Any) -> bool:
+    try:
+        return len(msgpack.encode(snapshot)) <= SMALL_SNAPSHOT_BYTES
+    except (ValueError, TypeError, OverflowError):  # a free-form setting may have any value
+        return False
 
 
 class _ReadingToken:
@@ -114,7 +130,6 @@ class ProxySource:
         self._surroundings, self._queries, self._state = surroundings, queries, state
         self._default_token, self._authorizer = default_token, authorizer
         self._shared = SharedParts()
-        self._parser = WorkerPool("escape-hatches")
 
     async def watch(self, proxy_id: str, token: str) -> AsyncGenerator[ResourceSet, None]:
         """Gives the proxy's resources as soon as all of them are known, and whenever they change.
@@ -123,22 +138,20 @@ class ProxySource:
         """
         answers, assembly = Answers(self._queries), Assembly(self._shared)
         unsubscribe = self._state.subscribe(answers.changed.set)
-        run, last, resources, logged = run_steps, None, ResourceSet(), set[str]()
-        unparsed = proxy = NodeService()
+        last, resources, logged = None, ResourceSet(), set[str]()
         reading = _ReadingToken(proxy_id, token or self._default_token())
         try:
             while True:
                 answers.changed.clear()
-                if (present := await self._permitted(proxy_id, token)) is not unparsed:
-                    unparsed, proxy = present, await self._with_parsed_resources(present)
+                proxy = await self._permitted(proxy_id, token)
                 kind = KINDS[proxy.kind]
                 registered = self._state.service_token(proxy_id) or self._default_token()
                 collecting = kind.snapshot(proxy, self._surroundings, answers)
-                snapshot = await run(answers.compute(reading.token(registered), collecting))
+                snapshot = await run_steps(answers.compute(reading.token(registered), collecting))
                 if answers.is_token_unknown and reading.replace(registered):
                     continue
                 if snapshot is not None and snapshot != last:
-                    last, resources = snapshot, await run(kind.resources(snapshot, assembly))
+                    last, resources = snapshot, await _build(proxy, snapshot, assembly)
                     yield resources
                 problems = {*answers.problems, *resources.problems}
                 for problem in problems - logged:
@@ -148,13 +161,6 @@ class ProxySource:
         finally:
             unsubscribe()
             answers.close()
-
-    async def _with_parsed_resources(self, service: NodeService) -> NodeService:
-        if not has_resources(service.proxy):
-            return service
-        return replace(
-            service, proxy=await self._parser.run(partial(with_parsed_resources, service.proxy))
-        )
 
     async def _next_change(self, changed: asyncio.Event) -> None:
         """Waits until a proxy has to be looked at again."""

@@ -29,8 +29,9 @@ def terminating_gateway_snapshot(
     services = []
     for link in links:
         resolver = resolvers.get(go_lower(link.service.name), NO_RESOLVER)
-        if service := (yield from _service(link, resolver, timeout_s, agent, answers)):
+        if service := _service(link, resolver, timeout_s, agent, answers):
             services.append(service)
+        yield
     return TerminatingGatewaySnapshot(
         agent.datacenter, trust, binds_of(gateway), tuple(services), is_dns_logical(gateway)
     )
@@ -42,7 +43,7 @@ def _service(
     timeout_s: float,
     agent: Surroundings,
     answers: Answers,
-) -> Steps[ExternalService | None]:
+) -> ExternalService | None:
     """Returns None while the service has no certificate, or the gateway's token may not act for it."""
     name, subsets = link.service.name, {}
     leaf = answers.get_section(f"the certificate of {name}", questions.leaf, name, ())
@@ -60,7 +61,6 @@ def _service(
             False,
         )
         subsets[label] = found.endpoints if found else ()
-        yield
     if leaf is None or protocol is None or access is None:
         return None
     timeout_s = resolver.connect_timeout_ns / 1e9 or timeout_s

@@ -18,7 +18,6 @@ from proconsul.domain.spiffe import DEFAULT_NAMESPACE, ServiceId
 from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.names import service_sni
 from proconsul.envoy.upstreams import Target, Upstream
-from proconsul.util.steps import Steps
 
 
 class Upstreams:
@@ -35,9 +34,8 @@ class Upstreams:
         self._query_overrides: dict[str, DiscoveryChainRequest] = {}
         """The settings of the first upstream for each prepared query, by the name of its cluster."""
 
-    def collect(self, wanted: catalog.Upstream, default_mode: str = "") -> Steps[Upstream | None]:
+    def collect(self, wanted: catalog.Upstream, default_mode: str = "") -> Upstream | None:
         """Returns None while its chain is not known. `default_mode` is the proxy's gateway mode."""
-        yield  # the first `get` starts a query, and a proxy may have hundreds of upstreams
         overrides = overrides_of(wanted, self._datacenter, default_mode)
         if wanted.destination_type == PREPARED_QUERY:
             return self._of_query(wanted, overrides)
@@ -55,7 +53,6 @@ class Upstreams:
             # The service `v1.db` has the name of the subset `v1` of `db`, and must not get its calls.
             if self._owners.setdefault(target.name, target.service) != target.service:
                 renamed[key] = replace(target, name=f"{target.name}~{target.service}")
-            yield
         if renamed:
             chain = replace(chain, targets={**(chain.targets or {}), **renamed})
         return Upstream(chain, targets, wanted.config)

@@ -9,16 +9,15 @@ import asyncio
 import ssl
 
 import grpc
+from google.protobuf.wrappers_pb2 import BytesValue, Int32Value
 
 from proconsul.agent.checks.connections import converse, tls_context
 from proconsul.agent.checks.network import ProbeError
 
 _METHOD = "/grpc.health.v1.Health/Check"
 _UNHEALTHY = "gRPC application didn't report service healthy"
-_SERVING = b"\x08\x01"
-"""`HealthCheckResponse{status: SERVING}`. Other statuses are other numbers, and "unknown" is empty."""
-_SERVICE_BYTES_MAX = 127
-"""The length of a longer name would take two bytes. No service has such a name."""
+_SERVING = Int32Value(value=1).SerializeToString()
+"""The messages of the health service have one field, so they are encoded like protobuf's wrappers."""
 
 
 async def probe(
@@ -29,10 +28,7 @@ async def probe(
     If `server_name` is given, the certificate must be for that name instead of the host.
     """
     address, _, service = target.partition("/")
-    name = service.encode("utf-8", "surrogateescape")
-    if len(name) > _SERVICE_BYTES_MAX:
-        raise ProbeError(f"the service's name is longer than {_SERVICE_BYTES_MAX} bytes: {service}")
-    request = b"\x0a" + bytes((len(name),)) + name if name else b""
+    request = BytesValue(value=service.encode("utf-8", "surrogateescape")).SerializeToString()
     try:
         async with asyncio.timeout(timeout_s):
             channel = await _channel(address, use_tls, skip_verify, server_name)

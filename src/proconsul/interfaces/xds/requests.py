@@ -1,82 +1,69 @@
-"""Decodes DeltaDiscoveryRequests in steps.
+"""Decodes DeltaDiscoveryRequests, in time and memory that are linear in their size.
 
-Protobuf decodes a message in one call that nothing can interrupt, and its maps take more than linear time.
-3.5 MB of versions held up the agent for 3 s, before it knew who had sent them. But a message that is cut
-between two fields is two valid messages, and together they have the same fields.
+Envoy's own message type does not guarantee that: protobuf needs 3 s for a map of 3.5 MB, and the description
+of a node may contain more maps. The type here has the same encoding, but only the fields that we read, and a
+list of entries instead of the map (https://protobuf.dev/programming-guides/proto3/#backwards).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from functools import cache
+from typing import Any
 
-from envoy.service.discovery.v3 import discovery_pb2
+from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.message import DecodeError
+from google.protobuf.message_factory import GetMessages
 
 from proconsul.interfaces.xds.subscriptions import NAMES_MAX, Request
 from proconsul.util.errors import WireError
-from proconsul.util.steps import Steps
-from proconsul.wire.varint import read_varint
 
-PIECE_BYTES = 8 * 1024
-FIELD_BYTES_MAX = 256 * 1024
-"""Limit for one field. The largest is Envoy's description of itself, with hundreds of extensions."""
-_VARINT, _BYTES = 0, 2
-_FIXED_BYTES = {1: 8, 5: 4}
+_SCHEMA = {
+    "Named": {1: "optional string name"},
+    "Version": {1: "optional string name", 2: "optional string version"},
+    "Status": {2: "optional string message"},
+    "Request": {
+        1: "optional Named node",
+        2: "optional string type_url",
+        3: "repeated string subscribe",
+        4: "repeated string unsubscribe",
+        5: "repeated Version versions",
+        6: "optional string nonce",
+        7: "optional Status error",
+        8: "repeated Named subscribe_locators",
+        9: "repeated Named unsubscribe_locators",
+    },
+}
+"""The numbers are those of `envoy/service/discovery/v3/discovery.proto`."""
 
 
-def request_steps(data: bytes) -> Steps[tuple[str, Request]]:
+def decode_request(data: bytes) -> tuple[str, Request]:
     """Returns the node's id ("" if the request has none) and the request. Raises `WireError`."""
-    node_id = type_url = nonce = ""
-    error: str | None = None
-    subscribe: list[str] = []
-    unsubscribe: list[str] = []
-    versions: dict[str, str] = {}
-    for piece in _pieces(data):
-        try:
-            message = discovery_pb2.DeltaDiscoveryRequest.FromString(piece)
-        except DecodeError as problem:
-            raise WireError(f"malformed discovery request: {problem}") from problem
-        node_id = message.node.id or node_id
-        type_url = message.type_url or type_url
-        nonce = message.response_nonce or nonce
-        if message.HasField("error_detail"):
-            error = message.error_detail.message
-        subscribe += message.resource_names_subscribe
-        # A subscription by locator asks for the same thing under a newer name.
-        subscribe += [locator.name for locator in message.resource_locators_subscribe]
-        unsubscribe += message.resource_names_unsubscribe
-        unsubscribe += [locator.name for locator in message.resource_locators_unsubscribe]
-        versions.update(message.initial_resource_versions)
-        if max(len(subscribe), len(unsubscribe), len(versions)) > NAMES_MAX:
-            raise WireError(f"more than {NAMES_MAX} names in one discovery request")
-        yield
-    return node_id, Request(type_url, tuple(subscribe), tuple(unsubscribe), versions, nonce, error)
-
-
-def _pieces(data: bytes) -> Iterator[bytes]:
-    """Cuts the message between fields."""
-    at = begin = 0
     try:
-        while at < len(data):
-            tag, start = read_varint(data, at)
-            kind = tag & 7
-            if kind == _BYTES:
-                size, start = read_varint(data, start)
-                if size > FIELD_BYTES_MAX:
-                    raise WireError(f"a field of {size} bytes in a discovery request")
-                end = start + size
-            elif kind == _VARINT:
-                _, end = read_varint(data, start)
-            elif kind in _FIXED_BYTES:
-                end = start + _FIXED_BYTES[kind]
-            else:
-                raise WireError("malformed discovery request: unknown kind of field")
-            if end - begin > PIECE_BYTES and at > begin:
-                yield data[begin:at]
-                begin = at
-            at = end
-    except IndexError:
-        raise WireError("malformed discovery request: truncated") from None
-    except OverflowError:
-        raise WireError("malformed discovery request: number too long") from None
-    yield data[begin:]
+        message = _request_type().FromString(data)
+    except DecodeError as error:
+        raise WireError(f"malformed discovery request: {error}") from error
+    # A subscription by locator asks for the same thing under a newer name.
+    added, removed = message.subscribe_locators, message.unsubscribe_locators
+    counts = len(message.subscribe) + len(added), len(message.unsubscribe) + len(removed)
+    if max(*counts, len(message.versions)) > NAMES_MAX:
+        raise WireError(f"more than {NAMES_MAX} names in one discovery request")
+    return message.node.name, Request(
+        message.type_url,
+        subscribe=(*message.subscribe, *(locator.name for locator in added)),
+        unsubscribe=(*message.unsubscribe, *(locator.name for locator in removed)),
+        initial_versions={entry.name: entry.version for entry in message.versions},
+        nonce=message.nonce,
+        error=message.error.message if message.HasField("error") else None,
+    )
+
+
+@cache
+def _request_type() -> Any:
+    file: Any = FileDescriptorProto(name="request.proto", syntax="proto3")
+    for type_name, fields in _SCHEMA.items():
+        message = file.message_type.add(name=type_name)
+        for number, declaration in fields.items():
+            label, kind, name = declaration.split()
+            typed = {"type": "TYPE_STRING"} if kind == "string" else {"type_name": kind}
+            message.field.add(name=name, number=number, label=f"LABEL_{label.upper()}", **typed)
+    return GetMessages([file])["Request"]

@@ -103,7 +103,7 @@ class XdsServer:
     def _handler(self) -> Any:
         handler: Any = grpc.stream_stream_rpc_method_handler(
             self._serve,
-            request_deserializer=None,  # by `request_steps`
+            request_deserializer=None,  # by `decode_request`
             response_serializer=None,  # streams write bytes
         )
         return grpc.method_handlers_generic_handler(SERVICE, {"DeltaAggregatedResources": handler})

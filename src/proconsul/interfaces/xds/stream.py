@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import math
 from collections.abc import AsyncGenerator, Callable
 from functools import partial
 from typing import Any
@@ -17,21 +16,17 @@ from typing import Any
 import grpc
 import grpc.aio
 from envoy.service.discovery.v3 import discovery_pb2
-from google.protobuf import any_pb2
 
-from proconsul.envoy.encoding import BYTES_PER_STEP, encoded, field_head
 from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
-from proconsul.envoy.resources import ResourceSet
-from proconsul.interfaces.xds.requests import request_steps
+from proconsul.envoy.resources import ResourceSet, encoded
+from proconsul.interfaces.xds.requests import decode_request
 from proconsul.interfaces.xds.stream_slots import StreamSlots
 from proconsul.interfaces.xds.subscriptions import Refusal, Request, Response, Subscriptions
-from proconsul.net.buffer import joined
-from proconsul.rpc.table import Cost
 from proconsul.runtime.clients import client
-from proconsul.runtime.scheduler import FairSemaphore, budget_s, checkpoint, run_steps
+from proconsul.runtime.scheduler import FairSemaphore, checkpoint
 from proconsul.runtime.scope import TaskScope
-from proconsul.util.errors import ProconsulError, WireError
-from proconsul.util.steps import Steps
+from proconsul.runtime.workers import compute
+from proconsul.util.errors import WireError
 
 log = logging.getLogger("proconsul.envoy")
 
@@ -39,11 +34,12 @@ TOKEN_KEY = "x-consul-token"
 FIRST_REQUEST_S_MAX = 3.0
 """How long the first request may take. Envoy sends it together with the stream's headers."""
 FIRST_REQUESTS_AT_ONCE, FIRST_REQUESTS_OF_CLIENT = 8, 2
-"""How many first requests are read at once. Each may have 4 MB, and decoding takes three times that."""
+"""How many first requests are read at once. Each may have 4 MB."""
 NAMES_BYTES_MAX, ALL_NAMES_BYTES_MAX = 32 << 20, 256 << 20
 """The memory for the names that one stream subscribes to, and for those of all streams."""
 FEW_NAMES_BYTES = 256 * 1024
 """A stream may use this much even beyond `ALL_NAMES_BYTES_MAX`. It is enough for hundreds of upstreams."""
+LARGE_MESSAGE_BYTES = 256 * 1024
 _LOGGED_CHARS_MAX = 4096
 
 Watch = Callable[[str, str], AsyncGenerator[ResourceSet, None]]
@@ -77,8 +73,6 @@ class Stream:
 
     def __init__(self, shared: Streams, context: grpc.aio.ServicerContext[Any, Any]) -> None:
         self._shared, self._context = shared, context
-        self._using = asyncio.Lock()
-        """Keeps responses from being made while a request is half handled."""
         self._names_bytes = 0
         self._subscriptions = Subscriptions()
         self._wake = asyncio.Event()
@@ -111,10 +105,9 @@ class Stream:
 
     async def _serve(self) -> tuple[grpc.StatusCode, str]:
         client.set(("xds", self._context.peer().rpartition(":")[0], self._token()))
-        budget_s.set(Cost.ROWS.computing_s)
         try:
             async with self._shared.first_requests.slot():
-                self._proxy_id, first = await self._decoded(await self._first_request())
+                self._proxy_id, first = await _decode(await self._first_request())
         except WireError as error:
             return grpc.StatusCode.INVALID_ARGUMENT, str(error)
         if not self._proxy_id:
@@ -146,9 +139,6 @@ class Stream:
             pass
         return None
 
-    async def _decoded(self, data: bytes) -> tuple[str, Request]:
-        return await run_steps(request_steps(data))
-
     async def _first_request(self) -> Any:
         try:
             async with asyncio.timeout(FIRST_REQUEST_S_MAX):
@@ -167,9 +157,10 @@ class Stream:
     async def _read(self, request: Request) -> None:
         """Handles requests until Envoy closes the stream or exceeds a bound."""
         await self._admitted.wait()
+        await checkpoint()
         try:
             while True:
-                await self._handle(request)
+                self._handle(request)
                 del request  # it may have megabytes, and the next one may never come
                 data = await self._context.read()
                 if data is grpc.aio.EOF:
@@ -177,16 +168,14 @@ class Stream:
                     return
                 # Sending a change to other proxies is more urgent than reading this acknowledgement.
                 await checkpoint()
-                _, request = await self._decoded(data)
+                _, request = await _decode(data)
                 del data
-        except ProconsulError as error:  # also if the agent is busy
+        except WireError as error:
             self._finish(grpc.StatusCode.RESOURCE_EXHAUSTED, str(error))
 
-    async def _handle(self, request: Request) -> None:
+    def _handle(self, request: Request) -> None:
         """Raises `WireError` if the peer exceeds a bound."""
-        async with self._using:
-            refusal = await run_steps(self._subscriptions.handle(request))
-        if refusal is not None:
+        if (refusal := self._subscriptions.handle(request)) is not None:
             self._refused(refusal)
         if not self._subscriptions.is_idle:
             self._wake.set()
@@ -209,7 +198,6 @@ class Stream:
 
     async def _follow(self) -> None:
         """Keeps the target up to date. An error ends the stream, and Envoy comes back later."""
-        budget_s.set(math.inf)  # the size of a configuration follows the catalog, not the request
         try:
             watching = self._shared.watch(self._proxy_id, self._token())
             async with contextlib.aclosing(watching):
@@ -232,9 +220,7 @@ class Stream:
         clock = asyncio.get_running_loop().time
         while self._end is None:
             self._wake.clear()
-            async with self._using:
-                responses = self._subscriptions.poll(clock())
-            for response in responses:
+            for response in self._subscriptions.poll(clock()):
                 self._shared.pushes += 1
                 log.debug(
                     "proxy %s: %d resources and %d removals of %s",
@@ -250,11 +236,9 @@ class Stream:
                     await self._wake.wait()
 
     async def _write(self, response: Response) -> None:
-        data = await joined(await run_steps(_message(response), internal=True))
-        if len(data) > BYTES_PER_STEP:
-            # gRPC copies it at once, and many proxies may get such a response.
-            await checkpoint()
-        await self._context.write(data)
+        if sum(len(resource.body) for resource in response.resources) > LARGE_MESSAGE_BYTES:
+            await checkpoint()  # many proxies may get such a response at the same time
+        await self._context.write(_encode(response))
 
     def _token(self) -> str:
         for key, value in self._context.invocation_metadata() or ():
@@ -263,18 +247,17 @@ class Stream:
         return ""
 
 
-def _message(response: Response) -> Steps[list[bytes]]:
-    """Returns the encoded response in parts. The resources are not copied, since they may have megabytes."""
+async def _decode(data: bytes) -> tuple[str, Request]:
+    if len(data) > LARGE_MESSAGE_BYTES:
+        return await compute(decode_request, data)
+    return decode_request(data)
+
+
+def _encode(response: Response) -> bytes:
     message = discovery_pb2.DeltaDiscoveryResponse(
         type_url=response.type_url, nonce=response.nonce, removed_resources=response.removed
     )
-    parts, wrapper = [encoded(message)], any_pb2.Any(type_url=response.type_url)
-    typed = encoded(wrapper)
     for resource in response.resources:
-        size = len(resource.body)
-        entry = discovery_pb2.Resource(name=resource.name, version=resource.version)
-        head = typed + field_head(wrapper, "value", size)
-        head = encoded(entry) + field_head(entry, "resource", len(head) + size) + head
-        parts += (field_head(message, "resources", len(head) + size) + head, resource.body)
-        yield
-    return parts
+        body = message.resources.add(name=resource.name, version=resource.version).resource
+        body.type_url, body.value = response.type_url, resource.body
+    return encoded(message)

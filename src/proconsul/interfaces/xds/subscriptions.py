@@ -20,7 +20,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from functools import partial
 
 from msgspec import Struct
 
@@ -37,7 +36,6 @@ from proconsul.envoy.resources import (
 )
 from proconsul.interfaces.xds.type_state import TypeState
 from proconsul.util.errors import WireError
-from proconsul.util.steps import Steps, mapped
 
 NAMES_MAX = 100_000
 """Bound of the names that one stream may subscribe to, per type."""
@@ -108,18 +106,21 @@ class Subscriptions:
         """The bytes of the names that the peer has chosen."""
         return sum(len(url) + state.size for url, state in self._types.items())
 
-    def handle(self, request: Request) -> Steps[Refusal | None]:
+    def handle(self, request: Request) -> Refusal | None:
         """Takes a request. Returns what Envoy refused, if the request says so.
 
-        Raises `WireError` if the peer exceeds a bound. Do not call `poll` before the last step.
+        Raises `WireError` if the peer exceeds a bound.
         """
         url, state = request.type_url, self._types.get(request.type_url)
         first = state is None
         if state is None:
             state = self._types[url] = self._begun(request)
-            yield from mapped(request.initial_versions.items(), lambda item: state.resume(*item))
-        yield from mapped(request.subscribe, partial(state.subscribe, again=not first))
-        yield from mapped(request.unsubscribe, state.unsubscribe)
+            for name, version in request.initial_versions.items():
+                state.resume(name, version)
+        for name in request.subscribe:
+            state.subscribe(name, again=not first)
+        for name in request.unsubscribe:
+            state.unsubscribe(name)
         if first or request.subscribe or request.unsubscribe or request.error is not None:
             self._unsent.add(url)
         if len(state.names) > NAMES_MAX:

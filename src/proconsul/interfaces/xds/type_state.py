@@ -12,11 +12,10 @@ from dataclasses import dataclass, field
 from itertools import accumulate, islice
 
 from proconsul.envoy.resources import Resource
-from proconsul.util.steps import SORTED_CHARS_MAX
 
 WILDCARD = "*"
 RESPONSE_BYTES_MAX = 4 << 20
-"""The most bytes of resources in one response, because gRPC copies it in one step. Further resources are sent
+"""The most bytes of resources in one response, because every stream holds a copy. Further resources are sent
 after its acknowledgement. A larger resource is sent alone."""
 REMOVALS_MAX = 2048
 """The most removals in one response. Further ones are sent after its acknowledgement."""
@@ -112,7 +111,7 @@ class TypeState:
     def gone(self) -> list[str]:
         """Returns the next names that Envoy has or has asked for, and that do not exist."""
         names = list(islice(self.missing, REMOVALS_MAX))  # the peer has chosen their lengths
-        return sorted(names[: _fitting(map(len, names), SORTED_CHARS_MAX)])
+        return sorted(names[: _fitting(map(len, names), RESPONSE_BYTES_MAX)])
 
     def has_more(self) -> bool:
         """Returns True if there is something to send, now or after an acknowledgement."""

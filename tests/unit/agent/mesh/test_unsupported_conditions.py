@@ -25,7 +25,6 @@ from proconsul.domain.messages import MessageType
 from proconsul.envoy.rbac import access_of
 from proconsul.rpc import methods
 from proconsul.telemetry.metrics import Metrics
-from proconsul.util.steps import run_to_completion
 
 JWT = {"Providers": [{"Name": "okta"}]}
 WEB = {"SourceName": "web", "DestinationName": "api", "Action": "allow"}
@@ -63,7 +62,7 @@ def _authorize(rows: list[ixn.Intention], namespace: str = "default") -> bool:
 def _decisions(*rows: ixn.Intention) -> dict[str, bool]:
     """Returns whether web may call api if the servers send these intentions, by who evaluates them."""
     matches = ixn.IndexedIntentionMatches(matches=[list(rows)])
-    access = run_to_completion(access_of(rows, default_allows=False))
+    access = access_of(rows, default_allows=False)
     grant = access.sources.get("web", access.others)
     mesh = TwoDatacenters()
     mesh.dc1.configure("service-defaults", "api", Protocol="http")

@@ -1,13 +1,9 @@
-"""gRPC copies a response in one step, so megabytes of resources are sent in several responses."""
+"""Every stream holds a copy of its response, so megabytes of resources are sent in several responses."""
 
 from __future__ import annotations
 
-from envoy.config.listener.v3 import listener_pb2
-
-from proconsul.envoy.encoding import BYTES_PER_STEP, encoded, spliced
 from proconsul.envoy.resources import CLUSTER, LISTENER, Resource, ResourceSet
 from proconsul.interfaces.xds.subscriptions import Request, Response, Subscriptions
-from proconsul.util.steps import run_to_completion
 
 _BODY = bytes(1_500_000)
 """Two of these fit into a response."""
@@ -21,7 +17,7 @@ def _subscribed(resources: list[Resource], *requests: Request) -> Subscriptions:
     subscriptions = Subscriptions()
     subscriptions.update(ResourceSet.of(resources))
     for request in requests:
-        run_to_completion(subscriptions.handle(request))
+        subscriptions.handle(request)
     return subscriptions
 
 
@@ -30,7 +26,7 @@ def _accepted(subscriptions: Subscriptions) -> list[Response]:
     responses = subscriptions.poll(0)
     assert not subscriptions.poll(0), "nothing more is sent before the acknowledgement"
     for response in responses:
-        run_to_completion(subscriptions.handle(Request(response.type_url, nonce=response.nonce)))
+        subscriptions.handle(Request(response.type_url, nonce=response.nonce))
     return responses
 
 
@@ -82,18 +78,9 @@ def test_a_cluster_is_removed_only_after_the_last_part_of_the_listeners() -> Non
 
 
 def test_long_names_that_do_not_exist_are_reported_a_few_at_a_time() -> None:
-    names = tuple(f"ā{'x' * 16_000}{number}" for number in range(100))
+    names = tuple(f"ā{'x' * 500_000}{number}" for number in range(20))
     subscriptions, reported = _subscribed([], Request(LISTENER, subscribe=names)), list[str]()
     while responses := _accepted(subscriptions):
         assert len(responses[0].removed) <= 8
         reported += responses[0].removed
     assert sorted(reported) == sorted(names)
-
-
-def test_the_pieces_of_a_large_resource_are_joined_in_steps() -> None:
-    whole = listener_pb2.Listener(
-        name="a", filter_chains=[{"name": "x" * 2_000_000}, {}, {"name": "y"}]
-    )
-    rest, chains = listener_pb2.Listener(name="a"), list(map(encoded, whole.filter_chains))
-    assert sum(1 for _ in spliced(rest, filter_chains=chains)) >= 2_000_000 // BYTES_PER_STEP
-    assert run_to_completion(spliced(rest, filter_chains=chains)) == encoded(whole)

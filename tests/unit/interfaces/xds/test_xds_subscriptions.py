@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-from busiest_turn import Lines
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -28,7 +27,6 @@ from proconsul.interfaces.xds.subscriptions import (
 )
 from proconsul.interfaces.xds.type_state import REMOVALS_MAX
 from proconsul.util.errors import WireError
-from proconsul.util.steps import run_to_completion
 
 
 def names(responses: list[Response]) -> list[tuple[str, list[str], list[str]]]:
@@ -39,7 +37,7 @@ def names(responses: list[Response]) -> list[tuple[str, list[str], list[str]]]:
 
 
 def handle(subscriptions: Subscriptions, request: Request) -> Refusal | None:
-    return run_to_completion(subscriptions.handle(request))
+    return subscriptions.handle(request)
 
 
 def ack(subscriptions: Subscriptions, *responses: Response) -> None:
@@ -346,9 +344,9 @@ def test_envoy_ends_with_the_last_target_and_never_has_a_route_to_nowhere(
     assert {url: found for url, found in has.items() if found} == everything(*targets[-1]).by_type
 
 
-def test_many_unknown_names_are_taken_in_steps_and_answered_in_portions() -> None:
+def test_many_unknown_names_are_reported_in_batches() -> None:
     subscriptions, asked = connected({"a": "1"}), tuple(map(str, range(10_000)))
-    assert Lines().busiest_step(subscriptions.handle(Request(CLUSTER, asked))) < 5000
+    subscriptions.handle(Request(CLUSTER, asked))
     removed: list[str] = []
     while responses := subscriptions.poll(0):
         assert len(responses[0].removed) <= REMOVALS_MAX
