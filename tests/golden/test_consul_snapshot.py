@@ -139,7 +139,7 @@ def _answer(store: Store, path: str) -> tuple[int, object]:
     if path == "internal/federation-states/mesh-gateways":
         index, states, _ = store.federation.all()
         return index, {
-            state.datacenter: _each(views.instance)(state.mesh_gateways or (), nulls=True)
+            state.datacenter: [views.instance(row, nulls=True) for row in state.mesh_gateways or ()]
             for state in states
         }
     if path == "kv/locked":

@@ -86,7 +86,7 @@ class Encoder:
             self._store(key, _Entry(value, body), len(body))
             return body
         flight = SingleFlight(partial(self._begin, key, value, rows, encode))
-        flight.start()
+        _ = flight.start()  # now, so that a refused body does not enter the cache
         self._store(key, _Entry(value, flight), 0)
         return flight
 

@@ -61,6 +61,8 @@ class Scheduler:
         """The number of queued computations."""
         self._deadline = -math.inf
         """When the current slice or quantum ends, on `clock`."""
+        self._queued_since = 0.0
+        """When the slice for queued work began, on `clock`. `spend` moves it back."""
         self._is_scheduled = False
         """True from the start of a slice until the loop has iterated with all queues empty."""
         self._flows: dict[Hashable, list[tuple[tuple[float, ...], int, Callable[[], object]]]] = {}
@@ -79,6 +81,7 @@ class Scheduler:
     def spend(self, seconds: float) -> None:
         """Charges the allowance for work that was started now but runs later, such as a large read."""
         self._deadline -= seconds
+        self._queued_since -= seconds
 
     def defer(
         self, callback: Callable[[], object], flow: Hashable, priority: tuple[float, ...] = ()
@@ -104,14 +107,14 @@ class Scheduler:
             self._is_scheduled = False
             return
         try:
-            started = self.clock()
+            self._queued_since = self.clock()
             while self._new:
                 self._run_quantum(self._new.popleft())
-                if self.clock() >= started + SLICE_S / 2:
+                if self.clock() >= self._queued_since + SLICE_S / 2:
                     break
             while self._flows:  # at least once, so that new flows cannot starve the old ones
                 self._run_quantum((self._old or self._new).popleft())
-                if self.clock() >= started + SLICE_S:
+                if self.clock() >= self._queued_since + SLICE_S:
                     break
         finally:
             self._deadline = self.clock() + SLICE_S

@@ -1,4 +1,4 @@
-"""Lets writes of large values take turns.
+"""Limits how many writes of large values are in flight.
 
 A value is copied about ten times on its way to the log, the followers and the state. Without a limit, all
 concurrent writes would make their copies in the same turn of an event loop.

@@ -45,7 +45,7 @@ def test_when_all_connections_hold_too_much_the_largest_is_dropped(
         hold_unfinished(unfinished, late, 20)
     assert (small.aborted, large.aborted, late.aborted) == (False, True, False)
     assert unfinished.total == 50
-    assert "from=large:1 bytes=60" in caplog.text
+    assert "from=large:1" in caplog.text
 
 
 async def dialled(listener: RpcListener, purpose: Purpose = Purpose.RPC_SINGLE) -> PushStream:

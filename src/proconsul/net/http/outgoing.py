@@ -146,7 +146,7 @@ def _cut(portions: tuple[bytes, ...]) -> Iterable[bytes | memoryview]:
     if max(map(len, portions)) <= PORTION_BYTES:
         return portions
     return (
-        view[at : at + PORTION_BYTES]
-        for view in map(memoryview, portions)
-        for at in range(0, len(view), PORTION_BYTES)
+        memoryview(portion)[at : at + PORTION_BYTES]
+        for portion in portions
+        for at in range(0, len(portion), PORTION_BYTES)
     )

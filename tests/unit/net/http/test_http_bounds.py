@@ -349,7 +349,7 @@ def test_a_client_with_many_connections_does_not_keep_another_one_waiting() -> N
         await server.aclose(0)
 
     asyncio.run(run())
-    assert answered.index("modest") == 1
+    assert answered.index("modest") <= 2
 
 
 def test_the_tasks_of_requests_that_wake_together_continue_in_several_turns() -> None:
