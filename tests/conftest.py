@@ -25,7 +25,7 @@ pytest_plugins = ("pytester", "proconsul.testing.worlds", "proconsul.testing.req
 # Agents that tests start would compile half a second's worth of modules each time.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
-PATIENCE_S = 120.0
+TEST_TIMEOUT_S = 120.0
 """The timeout of tests that state none (pyproject.toml)."""
 
 
@@ -78,4 +78,4 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 def _patience_s(item: pytest.Item) -> float:
     stated = item.get_closest_marker("timeout")
-    return max(PATIENCE_S, stated.args[0]) if stated and stated.args else PATIENCE_S
+    return max(TEST_TIMEOUT_S, stated.args[0]) if stated and stated.args else TEST_TIMEOUT_S

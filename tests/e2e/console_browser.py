@@ -12,7 +12,7 @@ from playwright.sync_api import Browser, Locator, Page, ViewportSize, expect, sy
 from proconsul.testing import peers
 from proconsul.testing.datacenters.waiting import Missing, until
 
-PATIENCE_MS = 90_000
+WAIT_TIMEOUT_MS = 90_000
 DESKTOP: ViewportSize = {"width": 1360, "height": 860}
 PHONE: ViewportSize = {"width": 390, "height": 844}
 
@@ -57,7 +57,7 @@ def chromium() -> Iterator[Browser]:
         "--no-proxy-server",
         "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
     ]
-    expect.set_options(timeout=PATIENCE_MS)
+    expect.set_options(timeout=WAIT_TIMEOUT_MS)
     with (
         sync_playwright() as driver,
         contextlib.closing(driver.chromium.launch(executable_path=program, args=flags)) as browser,
@@ -85,7 +85,7 @@ class Console:
             if (found := self.page.evaluate(script, argument)) != expected:
                 raise Missing(repr(found))
 
-        until(attempt, f"{self.page.url} gives {expected!r}", PATIENCE_MS / 1000, 1.0)
+        until(attempt, f"{self.page.url} gives {expected!r}", WAIT_TIMEOUT_MS / 1000, 1.0)
 
     def settles(self) -> None:
         """Waits until no part of the screen is loading."""
@@ -112,7 +112,7 @@ class Console:
             if text not in (shown := self.page.get_by_role("main").inner_text()):
                 raise Missing(shown)
 
-        until(attempt, f"the path test shows {text}", PATIENCE_MS / 1000, 1.0)
+        until(attempt, f"the path test shows {text}", WAIT_TIMEOUT_MS / 1000, 1.0)
 
     def resize(self, size: ViewportSize) -> None:
         self.page.set_viewport_size(size)
@@ -147,7 +147,7 @@ def tab(browser: Browser, url: str, token: str | None = None, **options: Any) ->
     """Opens a tab with an empty cache. Fails if a script throws or violates the security policy."""
     faults: list[str] = []
     with contextlib.closing(browser.new_context(**{"viewport": DESKTOP, **options})) as context:
-        context.set_default_timeout(PATIENCE_MS)
+        context.set_default_timeout(WAIT_TIMEOUT_MS)
         context.add_init_script(
             "addEventListener('securitypolicyviolation', e => reportError(e.violatedDirective))"
         )

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any
 
 from proconsul.testing.datacenters.mesh import Mesh
-from proconsul.testing.datacenters.waiting import PATIENCE_S, Missing, until
+from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing, until
 from proconsul.testing.worlds import AclSpec, Api, DatacenterSpec, World, WorldSpec, running_world
 
 EVERYWHERE = ("frankfurt", "virginia", "singapore")
@@ -45,13 +45,13 @@ def shop(primary_servers: int = 1) -> Iterator[World]:
     primary = DatacenterSpec("frankfurt", servers=primary_servers)
     datacenters = (primary, DatacenterSpec("virginia"), DatacenterSpec("singapore"))
     spec = WorldSpec(datacenters, acl=AclSpec(), log_level="INFO", agent_config={"ui": True})
-    with running_world(spec, ready_s=PATIENCE_S) as world:
-        api = world.api(world.servers()[0], PATIENCE_S)
-        until(lambda: _all_works(api), "the federation works", PATIENCE_S, 0.5)
+    with running_world(spec, ready_s=WAIT_TIMEOUT_S) as world:
+        api = world.api(world.servers()[0], WAIT_TIMEOUT_S)
+        until(lambda: _all_works(api), "the federation works", WAIT_TIMEOUT_S, 0.5)
         _configure_mesh(Mesh(world))
         _grant_access(api)
         for datacenter in EVERYWHERE:
-            _fill(world.api(world.servers(datacenter)[0], PATIENCE_S), datacenter)
+            _fill(world.api(world.servers(datacenter)[0], WAIT_TIMEOUT_S), datacenter)
         yield world
 
 
@@ -113,7 +113,7 @@ def _fill(api: Api, datacenter: str) -> None:
             for number in (1, 2):
                 _register(api, datacenter, number, name, tags)
     leaf = partial(api.get, "/v1/agent/connect/ca/leaf/storefront")
-    until(leaf, f"{datacenter} signs certificates", PATIENCE_S, 0.5)
+    until(leaf, f"{datacenter} signs certificates", WAIT_TIMEOUT_S, 0.5)
     currency = "EUR" if datacenter == "frankfurt" else "USD"
     settings = {"currency": currency, "retries": 3, "timeout": "2s", "methods": ["card", "invoice"]}
     api.kv_put("shop/checkout.json", json.dumps(settings, indent=2))

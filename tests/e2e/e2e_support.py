@@ -17,7 +17,7 @@ from proconsul.domain.federation import FederationState, FederationStateRequest
 from proconsul.testing.datacenters import netns, netns_rules
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
 from proconsul.testing.datacenters.spec import GATEWAY_PORT, Host
-from proconsul.testing.datacenters.waiting import PATIENCE_S, Missing, until
+from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing, until
 from proconsul.testing.datacenters.world import World
 from proconsul.wire.netrpc import encode_request, response_decoder
 
@@ -26,9 +26,9 @@ T = TypeVar("T")
 QUIET_MACHINE = bool(os.environ.get("PROCONSUL_QUIET_MACHINE"))
 """`make soak` sets this. Tests then also assert times, and accept no errors that a busy machine can cause."""
 
-HEALED_S = 30.0 if QUIET_MACHINE else PATIENCE_S
+HEALED_S = 30.0 if QUIET_MACHINE else WAIT_TIMEOUT_S
 """What the federation may take to be whole again."""
-LEAVE_S = PATIENCE_S
+LEAVE_S = WAIT_TIMEOUT_S
 """A leave is answered once it is done, the drain included."""
 RPC_PORT = 8300
 
@@ -156,7 +156,7 @@ def counter(world: World, host: Host, name: str, labels: Mapping[str, str] | Non
 
 def federation_status(world: World, host: Host) -> dict[str, Any]:
     """As the command `federation status -json` gets it."""
-    report: dict[str, Any] = world.api(host, PATIENCE_S).get("/v1/internal/federation-status")
+    report: dict[str, Any] = world.api(host, WAIT_TIMEOUT_S).get("/v1/internal/federation-status")
     return report
 
 
@@ -191,7 +191,7 @@ def command(world: World, host: Host, *words: str) -> tuple[int, str]:
         [*world.programs.proconsul(), *words],
         capture_output=True,
         text=True,
-        timeout=PATIENCE_S,
+        timeout=WAIT_TIMEOUT_S,
         check=False,
         env={**os.environ, "CONSUL_HTTP_ADDR": world.url(host)},
     )
@@ -221,19 +221,19 @@ def server_rpc(world: World, server: Host, method: str, body: bytes) -> bytes:
     context = ssl.create_default_context(cafile=str(keys.ca))
     context.load_cert_chain(keys.certificate, keys.key)
     context.set_alpn_protocols(["consul/rpc-single"])
-    raw = world.network.connect(server, (server.lan, RPC_PORT), PATIENCE_S)
+    raw = world.network.connect(server, (server.lan, RPC_PORT), WAIT_TIMEOUT_S)
     name = f"server.{server.datacenter.name}.consul"
     with raw, context.wrap_socket(raw, server_hostname=name) as stream:
         stream.sendall(encode_request(method, 1, body))
         decoder = response_decoder(1 << 20)
-        while (answer := decoder.next()) is None:
+        while (response := decoder.next()) is None:
             data = stream.recv(65536)
             if not data:
                 raise OSError("the server closed the connection")
             decoder.feed(data)
-    if answer.error:
-        raise OSError(answer.error)
-    return b"".join(answer.parts)
+    if response.error:
+        raise OSError(response.error)
+    return b"".join(response.parts)
 
 
 def apply_federation_state(world: World, server: Host, op: str, datacenter: str) -> None:

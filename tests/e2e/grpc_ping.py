@@ -15,11 +15,11 @@ SERVICE = "fgrpc.PingServer"
 
 
 def serve(port: str, name: str = "") -> None:
-    def answer(request: bytes, _context: object) -> bytes:
+    def respond(request: bytes, _context: object) -> bytes:
         return name.encode() or request
 
     handler = grpc.method_handlers_generic_handler(
-        SERVICE, {"Ping": grpc.unary_unary_rpc_method_handler(answer)}
+        SERVICE, {"Ping": grpc.unary_unary_rpc_method_handler(respond)}
     )
     server = grpc.server(ThreadPoolExecutor(1), [handler])
     server.add_insecure_port(f"127.0.0.1:{port}")

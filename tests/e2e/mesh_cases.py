@@ -21,7 +21,7 @@ from cryptography import x509
 from proconsul.testing.datacenters import netns, proof
 from proconsul.testing.datacenters.api import Api
 from proconsul.testing.datacenters.envoy_admin import EnvoyAdmin
-from proconsul.testing.datacenters.mesh import PATIENCE_S, Instance, Json, Mesh, call
+from proconsul.testing.datacenters.mesh import WAIT_TIMEOUT_S, Instance, Json, Mesh, call
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
 from proconsul.testing.datacenters.spec import AclSpec, DatacenterSpec, Host, WorldSpec
 from proconsul.testing.datacenters.waiting import Missing, until
@@ -41,7 +41,7 @@ def one_datacenter(worlds: Worlds, acl: AclSpec | None = None) -> Iterator[Mesh]
     """Runs a server, and a client for the services."""
     primary = DatacenterSpec("primary", gateways=0, clients=1)
     with worlds(WorldSpec((primary,), acl=acl, agent_config=CENTRAL)) as world:
-        proof.ready(world, PATIENCE_S)
+        proof.ready(world, WAIT_TIMEOUT_S)
         yield Mesh(world)
 
 
@@ -173,7 +173,7 @@ class Case(contextlib.ExitStack):
 
 
 def eventually(attempt: Callable[[], T]) -> T:
-    return until(attempt, "the condition", PATIENCE_S)
+    return until(attempt, "the condition", WAIT_TIMEOUT_S)
 
 
 def becomes(read: Callable[[], object], wanted: object) -> None:
@@ -181,7 +181,7 @@ def becomes(read: Callable[[], object], wanted: object) -> None:
         if (found := read()) != wanted:
             raise Missing(f"it is {found!r}")
 
-    until(check, f"the value becomes {wanted!r}", PATIENCE_S)
+    until(check, f"the value becomes {wanted!r}", WAIT_TIMEOUT_S)
 
 
 def has_endpoints(admin: EnvoyAdmin, cluster: str, healthy: int, unhealthy: int = 0) -> None:
@@ -195,8 +195,8 @@ def connections(admin: EnvoyAdmin, cluster: str) -> int:
     return count
 
 
-def answers(client: Api, instance: str, path: str = "/", **headers: str) -> Json:
+def assert_served_by(client: Api, instance: str, path: str = "/", **headers: str) -> Json:
     """Waits for a successful call. It must have brought its body to this instance."""
-    answer = eventually(lambda: call(client, path, "hello", headers))
-    assert (answer["name"], answer["body"]) == (instance, "hello")
-    return answer
+    response = eventually(lambda: call(client, path, "hello", headers))
+    assert (response["name"], response["body"]) == (instance, "hello")
+    return response

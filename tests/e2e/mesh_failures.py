@@ -16,7 +16,7 @@ from functools import partial
 from mesh_cases import GRPC_PING, HTTP, becomes
 
 from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.mesh import PATIENCE_S, Instance, Mesh, call, upstream
+from proconsul.testing.datacenters.mesh import WAIT_TIMEOUT_S, Instance, Mesh, call, upstream
 from proconsul.testing.datacenters.process import Process
 from proconsul.testing.worlds import Api, DatacenterSpec, Host, NetnsNetwork, Worlds, WorldSpec
 
@@ -88,7 +88,7 @@ class Services:
 
     def are_whole(self) -> None:
         """Waits until the federation works, all checks pass, and calls go home."""
-        proof.whole(self.world, PATIENCE_S)
+        proof.whole(self.world, WAIT_TIMEOUT_S)
         names, api = [dc.name for dc in self.world.spec.datacenters], self.mesh.primary
         becomes(
             lambda: [row for dc in names for row in api.get("/v1/health/state/critical", dc=dc)], []
@@ -146,15 +146,17 @@ def running_services(
 ) -> Iterator[Services]:
     names = sorted({"dc1", "dc2", spare_datacenter})
     with worlds(WorldSpec(tuple(DatacenterSpec(name, clients=1) for name in names))) as world:
-        proof.whole(world, PATIENCE_S)
+        proof.whole(world, WAIT_TIMEOUT_S)
         yield Services(Mesh(world, check_interval), spare_datacenter, protocols)
 
 
 def _grpc_call(client: Api) -> str:
     """Calls through the sidecar's bridge from HTTP/1.1. A message has a header of five bytes."""
     headers = {"Content-Type": "application/grpc", "TE": "trailers"}
-    status, _, answer = client.request("POST", "/fgrpc.PingServer/Ping", bytes(5), headers=headers)
-    return answer[5:].decode() if status == 200 else f"HTTP {status}"
+    status, _, response = client.request(
+        "POST", "/fgrpc.PingServer/Ping", bytes(5), headers=headers
+    )
+    return response[5:].decode() if status == 200 else f"HTTP {status}"
 
 
 def _start_and_wait(processes: list[Process]) -> None:

@@ -16,8 +16,8 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
+from deployments import normal
 from dnslib import RCODE, DNSRecord
-from estates import normal
 from typing_extensions import override
 
 from proconsul.testing.datacenters import netns
@@ -27,9 +27,9 @@ from proconsul.testing.datacenters.traffic import NotSentError, Traffic
 from proconsul.testing.datacenters.world import World
 
 BEAT_S = 0.05
-PATIENCE_S = 10.0
+WAIT_TIMEOUT_S = 10.0
 DNS_PORT = 8600
-DNS_PATIENCE_S = 5.0
+DNS_TIMEOUT_S = 5.0
 """What resolvers wait."""
 SERVICE = "db"
 
@@ -45,7 +45,7 @@ class Seen:
     """The longest time without a response."""
     last: float = field(default_factory=time.monotonic)
 
-    def answer(self) -> None:
+    def record_success(self) -> None:
         now = time.monotonic()
         self.answered += 1
         self.gap_s_max = max(self.gap_s_max, now - self.last)
@@ -73,7 +73,7 @@ class Applications(threading.Thread):
 
     def close(self) -> None:
         self._stopped.set()
-        self.join(2 * PATIENCE_S)
+        self.join(2 * WAIT_TIMEOUT_S)
         assert not self.is_alive()
 
     async def _run(self) -> None:
@@ -99,12 +99,12 @@ class Applications(threading.Thread):
             except OSError as error:
                 seen.errors[normal(str(error) or type(error).__name__)] += 1
             else:
-                seen.answer()
+                seen.record_success()
             await asyncio.sleep(BEAT_S)
 
     async def _write(self, host: Host, number: int) -> None:
         key, value = f"app/{host.label}/{number}", f"value {number}"
-        body = await self._ask(host, "PUT", f"/v1/kv/{key}", value.encode())
+        body = await self._request(host, "PUT", f"/v1/kv/{key}", value.encode())
         if body.strip() != b"true":
             raise OSError(f"written: {body!r}")
         self.acknowledged[key] = value
@@ -115,21 +115,21 @@ class Applications(threading.Thread):
         if not self.acknowledged:
             return
         key, value = next(reversed(self.acknowledged.items()))
-        rows = json.loads(await self._ask(host, "GET", f"/v1/kv/{key}?consistent"))
+        rows = json.loads(await self._request(host, "GET", f"/v1/kv/{key}?consistent"))
         if base64.b64decode(rows[0]["Value"]).decode() != value:
             self.wrong.append(f"{key} is {rows}")
 
     async def _look_up(self, host: Host, number: int) -> None:
         del number
         path = f"/v1/health/service/{SERVICE}?passing"
-        if not json.loads(await self._ask(host, "GET", path)):
+        if not json.loads(await self._request(host, "GET", path)):
             raise OSError("no instance of the service")
 
     async def _wait(self, host: Host, number: int) -> None:
         """A blocking query that times out."""
         del number
         path = f"/v1/catalog/service/{SERVICE}?index={1 << 40}&wait=1s"
-        await self._ask(host, "GET", path)
+        await self._request(host, "GET", path)
 
     async def _resolve(self, host: Host, number: int) -> None:
         """The service by DNS, from the host's own agent."""
@@ -142,17 +142,19 @@ class Applications(threading.Thread):
             try:
                 await loop.sock_connect(sock, ("127.0.0.1", DNS_PORT))
                 await loop.sock_sendall(sock, question.pack())
-                async with asyncio.timeout(DNS_PATIENCE_S):
-                    answer = DNSRecord.parse(await loop.sock_recv(sock, 65535))
+                async with asyncio.timeout(DNS_TIMEOUT_S):
+                    response = DNSRecord.parse(await loop.sock_recv(sock, 65535))
             except ConnectionRefusedError as error:
                 raise NotSentError(str(error)) from error
             except TimeoutError as error:
                 raise OSError("no answer by DNS") from error
-        if answer.header.id != question.header.id or not answer.rr:
-            raise OSError(f"DNS answers {RCODE.get(answer.header.rcode)}, {len(answer.rr)} records")
+        if response.header.id != question.header.id or not response.rr:
+            raise OSError(
+                f"DNS answers {RCODE.get(response.header.rcode)}, {len(response.rr)} records"
+            )
 
-    async def _ask(self, host: Host, method: str, path: str, body: bytes = b"") -> bytes:
-        answer = await self._traffic.request(host, method, path, body, PATIENCE_S)
-        if answer.status != 200:
-            raise OSError(f"{answer.status}: {answer.body.decode(errors='replace').strip()}")
-        return answer.body
+    async def _request(self, host: Host, method: str, path: str, body: bytes = b"") -> bytes:
+        response = await self._traffic.request(host, method, path, body, WAIT_TIMEOUT_S)
+        if response.status != 200:
+            raise OSError(f"{response.status}: {response.body.decode(errors='replace').strip()}")
+        return response.body

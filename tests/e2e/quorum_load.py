@@ -19,14 +19,14 @@ from typing import Any
 from proconsul.testing.datacenters import waiting
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
 from proconsul.testing.datacenters.spec import Host, Software
-from proconsul.testing.datacenters.traffic import Answer, NotSentError, Traffic
+from proconsul.testing.datacenters.traffic import NotSentError, Response, Traffic
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.linearizability import Kind, Operation
 
 BEAT_S = 0.04
 """Between writes of the beat. They go to the servers in turn, whether earlier ones were answered
 or not."""
-PATIENCE_S = 2.0
+WAIT_TIMEOUT_S = 2.0
 """Then a client gives up, and does not know."""
 CLIENTS = 4
 PAUSE_S = 0.03
@@ -74,7 +74,7 @@ class Load:
 
         Real Consul's servers keep a connection that swallows everything for up to 40 s.
         """
-        deadline = asyncio.get_running_loop().time() + waiting.PATIENCE_S
+        deadline = asyncio.get_running_loop().time() + waiting.WAIT_TIMEOUT_S
         while True:
             servers = [h for h in self.world.servers() if self.world.agent(h).running]
             try:
@@ -93,8 +93,8 @@ class Load:
 
     async def term(self, host: Host) -> str:
         """The server's term: an election begins another one."""
-        answer = await self.ask(host, "GET", "/v1/agent/self")
-        return str(json.loads(answer.body)["Stats"]["raft"]["term"])
+        response = await self.request(host, "GET", "/v1/agent/self")
+        return str(json.loads(response.body)["Stats"]["raft"]["term"])
 
     def accepts(self, now: float) -> bool:
         """Whether writes have been accepted just now."""
@@ -113,8 +113,8 @@ class Load:
         The registers' last values become part of the history.
         """
         host = await self.settled()
-        answer = await self.ask(host, "GET", "/v1/kv/beat/?keys&consistent", b"", 10.0)
-        present = set(json.loads(answer.body))
+        response = await self.request(host, "GET", "/v1/kv/beat/?keys&consistent", b"", 10.0)
+        present = set(json.loads(response.body))
         for key in {operation.key for operation in self.history}:
             await self._record("end", key, Kind.READ, None, lambda key=key: self._value(host, key))
         return self.acknowledged - present, self.refused & present
@@ -194,8 +194,10 @@ class Load:
     # -- requests
 
     async def _put(self, host: Host, key: str, value: str, query: str = "") -> bool:
-        answer = await self.ask(host, "PUT", f"/v1/kv/{key}{query}", value.encode(), PATIENCE_S)
-        accepted = answer.body.strip() == b"true"
+        response = await self.request(
+            host, "PUT", f"/v1/kv/{key}{query}", value.encode(), WAIT_TIMEOUT_S
+        )
+        accepted = response.body.strip() == b"true"
         if accepted:
             self.accepted.append(asyncio.get_running_loop().time())
         return accepted
@@ -205,31 +207,31 @@ class Load:
 
     async def _read(self, host: Host, key: str) -> tuple[str | None, int]:
         """(value, index for a compare-and-set)."""
-        answer = await self.ask(host, "GET", f"/v1/kv/{key}?consistent", b"", PATIENCE_S)
-        if answer.status == 404:
+        response = await self.request(host, "GET", f"/v1/kv/{key}?consistent", b"", WAIT_TIMEOUT_S)
+        if response.status == 404:
             return None, 0
-        (row,) = json.loads(answer.body)
+        (row,) = json.loads(response.body)
         return base64.b64decode(row["Value"]).decode(), row["ModifyIndex"]
 
     async def _leader_at(self, host: Host) -> str:
         try:
-            answer = await self._traffic.request(host, "GET", "/v1/status/leader", timeout_s=1.0)
-            return str(json.loads(answer.body))
+            response = await self._traffic.request(host, "GET", "/v1/status/leader", timeout_s=1.0)
+            return str(json.loads(response.body))
         except (OSError, ValueError):
             return ""
 
-    async def ask(
+    async def request(
         self, host: Host, method: str, path: str, body: bytes = b"", timeout_s: float = 10.0
-    ) -> Answer:
+    ) -> Response:
         """A 200 or 404. Raises `RefusedError` and, if the outcome is unknown, OSError."""
         try:
-            answer = await self._traffic.request(host, method, path, body, timeout_s)
+            response = await self._traffic.request(host, method, path, body, timeout_s)
         except NotSentError as error:
             raise RefusedError(str(error)) from error
-        if answer.status in {200, 404}:
-            return answer
-        text = answer.body.decode(errors="replace").strip()
+        if response.status in {200, 404}:
+            return response
+        text = response.body.decode(errors="replace").strip()
         self.errors[text] = self.errors.get(text, 0) + 1
         if any(reason in text for reason in _REFUSED):
             raise RefusedError(text)
-        raise OSError(f"{answer.status}: {text}")
+        raise OSError(f"{response.status}: {text}")

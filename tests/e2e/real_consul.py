@@ -8,11 +8,11 @@ import subprocess
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+from deployments import CONFIG, LogMark, run_by
 from e2e_support import gateways_pass
-from estates import CONFIG, LogMark, run_by
 
 from proconsul.testing.datacenters.spec import DatacenterSpec, Host, Software, WorldSpec
-from proconsul.testing.datacenters.waiting import PATIENCE_S
+from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
 from proconsul.testing.datacenters.world import World
 
 OURS, THEIRS = Software.PROCONSUL, Software.CONSUL
@@ -39,7 +39,7 @@ def command(world: World, host: Host, software: Software, *argv: str) -> str:
         world.network.command(host, [*binary, *argv]),
         capture_output=True,
         text=True,
-        timeout=PATIENCE_S,
+        timeout=WAIT_TIMEOUT_S,
         check=False,
     )
     if done.returncode != 0:

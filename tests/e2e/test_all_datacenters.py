@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from e2e_support import command, settles
 
-from proconsul.testing.datacenters.mesh import PATIENCE_S, Mesh, upstream
+from proconsul.testing.datacenters.mesh import WAIT_TIMEOUT_S, Mesh, upstream
 from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.worlds import AclSpec, Api, Worlds, world_spec
 
@@ -22,7 +22,7 @@ def _shows(agent: Api, path: str, view: Callable[[Any], object], expected: objec
             raise Missing(f"{view(report)} in {report}")
         return report
 
-    return until(check, f"{path} shows {expected}", PATIENCE_S, 0.2)
+    return until(check, f"{path} shows {expected}", WAIT_TIMEOUT_S, 0.2)
 
 
 def _columns(table: str, *names: str) -> Callable[[Any], object]:
@@ -38,7 +38,7 @@ def test_the_loss_of_the_primary_has_the_predicted_effects(worlds: Worlds) -> No
     acl = AclSpec()
     with worlds(world_spec(2, acl=acl)) as world:
         mesh, there, here = Mesh(world), world.host("dc1-g1"), world.host("dc2-g1")
-        agent = world.api(here, PATIENCE_S)
+        agent = world.api(here, WAIT_TIMEOUT_S)
         mesh.intention("web", "*", "allow")
         mesh.configure("service-resolver", "api", Failover={"*": {"Datacenters": ["dc2"]}})
         mesh.primary.put("/v1/acl/token", {"ExpirationTTL": "1h"})
@@ -61,7 +61,9 @@ def test_the_loss_of_the_primary_has_the_predicted_effects(worlds: Worlds) -> No
             ("leaf", "mesh-root"), ("leaf", "mesh-intermediate"),
         }  # fmt: skip
         _shows(agent, "certificates", _signers, signers)
-        _rights_are_those_of_the_token(agent, world.api(here, PATIENCE_S, mesh.token("web")))
+        _permissions_are_those_of_the_token(
+            agent, world.api(here, WAIT_TIMEOUT_S, mesh.token("web"))
+        )
         _shows(world.api(here, token=""), "federation/services", _columns("Services"), [])
 
         routes = _columns("Routes", "Destination", "Outcome", "Callers")
@@ -90,7 +92,7 @@ def test_the_loss_of_the_primary_has_the_predicted_effects(worlds: Worlds) -> No
             assert not agent.get("/v1/query/any-db/execute")["Nodes"]
 
 
-def _rights_are_those_of_the_token(manager: Api, web: Api) -> None:
+def _permissions_are_those_of_the_token(manager: Api, web: Api) -> None:
     path = "/v1/internal/acl/rights"
     own = web.get(path, resource="service", name="web", access="write")
     assert own["Trial"]["Allow"]

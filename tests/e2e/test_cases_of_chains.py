@@ -9,7 +9,7 @@ from mesh_cases import (
     HTTP,
     VERSIONS,
     Case,
-    answers,
+    assert_served_by,
     becomes,
     eventually,
     has_endpoints,
@@ -46,7 +46,7 @@ def _reaches_default_subset(case: Case, **resolver: object) -> Instance:
     case.configure("service-resolver", case.s2, DefaultSubset="v2", Subsets=VERSIONS, **resolver)
     s1 = _caller(case, *case.versions(case.s2))
     has_endpoints(s1.admin, f"v2.{case.s2}.default.primary", 1)
-    answers(s1.upstreams[case.s2], "v2")
+    assert_served_by(s1.upstreams[case.s2], "v2")
     return s1
 
 
@@ -84,7 +84,7 @@ def test_case_cfg_resolver_subset_redirect(case: Case) -> None:
     )
     s1 = _caller(case, case.service(case.s2), *case.versions(case.s3))
     has_endpoints(s1.admin, f"v2.{case.s3}", 1)
-    answers(s1.upstreams[case.s2], "v2")
+    assert_served_by(s1.upstreams[case.s2], "v2")
 
 
 def test_case_cfg_resolver_svc_failover(case: Case) -> None:
@@ -99,7 +99,7 @@ def test_case_cfg_resolver_svc_failover(case: Case) -> None:
 
     s2.envoy.kill()
     has_endpoints(s1.admin, f"{case.s2}.default.primary", 1, unhealthy=1)
-    answers(s1.upstreams[case.s2], "v1")
+    assert_served_by(s1.upstreams[case.s2], "v1")
 
 
 def _is_redirected(case: Case, protocol: str) -> None:
@@ -107,7 +107,7 @@ def _is_redirected(case: Case, protocol: str) -> None:
     case.configure("service-resolver", case.s2, Redirect={"Service": case.s3})
     s1 = _caller(case, case.service(case.s2), case.service(case.s3))
     has_endpoints(s1.admin, f"{case.s3}.default.primary", 1)
-    answers(s1.upstreams[case.s2], case.s3)
+    assert_served_by(s1.upstreams[case.s2], case.s3)
 
 
 def test_case_cfg_resolver_svc_redirect_http(case: Case) -> None:
@@ -170,18 +170,20 @@ def _routes_to_v2() -> Iterator[Json]:
 def test_case_cfg_router_features(case: Case) -> None:
     s1 = _caller_of_versions(case, "service-router", Routes=list(_routes_to_v2()))
     client = s1.upstreams[case.s2]
-    assert answers(client, "v2", "/exact")["path"] == "/rewritten"
-    assert answers(client, "v2", "/prefix/rest")["path"] == "/rest"
-    answers(client, "v2", "/debug")
+    assert assert_served_by(client, "v2", "/exact")["path"] == "/rewritten"
+    assert assert_served_by(client, "v2", "/prefix/rest")["path"] == "/rest"
+    assert_served_by(client, "v2", "/debug")
     assert call(client, "/method")["name"] == "v2"
     for path in ("/exact/more", "/prefix-alt/", "/debug2", "/method"):
-        assert answers(client, "v1", path)["path"] == path
+        assert assert_served_by(client, "v1", path)["path"] == path
     for number, (_, accepted, rejected) in enumerate(HEADERS):
         for version, value in (("v2", accepted), ("v1", rejected)):
-            answers(client, version, f"/header{number}", **({"x-test": value} if value else {}))
+            assert_served_by(
+                client, version, f"/header{number}", **({"x-test": value} if value else {})
+            )
     for number, (_, accepted, rejected) in enumerate(PARAMETERS):
-        answers(client, "v2", f"/query{number}?{accepted}")
-        answers(client, "v1", f"/query{number}?{rejected}")
+        assert_served_by(client, "v2", f"/query{number}?{accepted}")
+        assert_served_by(client, "v1", f"/query{number}?{rejected}")
 
 
 def test_a_call_needs_an_intention_if_acls_deny_by_default(case: Case) -> None:

@@ -12,7 +12,7 @@ import pytest
 from mesh_cases import (
     CENTRAL,
     Case,
-    answers,
+    assert_served_by,
     becomes,
     connections,
     has_endpoints,
@@ -20,7 +20,7 @@ from mesh_cases import (
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.envoy_admin import EnvoyAdmin
-from proconsul.testing.datacenters.mesh import PATIENCE_S, Mesh, upstream
+from proconsul.testing.datacenters.mesh import WAIT_TIMEOUT_S, Mesh, upstream
 from proconsul.testing.worlds import AclSpec, DatacenterSpec, Worlds, WorldSpec
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
@@ -36,7 +36,7 @@ def routed(worlds: Worlds) -> Iterator[tuple[Mesh, Gateways]]:
     datacenters = tuple(DatacenterSpec(name, gateways=0, routed=True) for name in NAMES)
     connect = {"enabled": True, "ca_config": {"private_key_type": "rsa", "private_key_bits": 2048}}
     with worlds(WorldSpec(datacenters, agent_config={**CENTRAL, "connect": connect})) as world:
-        proof.ready(world, PATIENCE_S)
+        proof.ready(world, WAIT_TIMEOUT_S)
         mesh, gateways = Mesh(world), {}
         for host in world.servers():
             mesh.register(host, {"Kind": "mesh-gateway", "Name": "mesh-gateway", "Port": 4431})
@@ -48,7 +48,7 @@ def routed(worlds: Worlds) -> Iterator[tuple[Mesh, Gateways]]:
 def isolated(worlds: Worlds) -> Iterator[tuple[Mesh, Gateways]]:
     datacenters = tuple(DatacenterSpec(name) for name in NAMES)
     with worlds(WorldSpec(datacenters, acl=AclSpec(), agent_config=CENTRAL)) as world:
-        proof.whole(world, PATIENCE_S)
+        proof.whole(world, WAIT_TIMEOUT_S)
         gateways = {name: EnvoyAdmin(world.envoy_admin(world.gateways(name)[0])) for name in NAMES}
         yield Mesh(world), gateways
         proof.isolated(world)
@@ -74,7 +74,7 @@ def _calls_secondary(case: Case, mode: str, cluster: str) -> None:
     s1 = case.service(case.s1, upstream(case.s2, "secondary", mode))
     case.are_up(s1, case.service(case.s2, datacenter="secondary"))
     has_endpoints(s1.admin, cluster, 1)
-    answers(s1.upstreams[case.s2], case.s2)
+    assert_served_by(s1.upstreams[case.s2], case.s2)
     assert connections(s1.admin, cluster) >= 1
 
 
@@ -150,7 +150,7 @@ def test_case_ingress_mesh_gateways_resolver(case: Case, gateways: Gateways) -> 
         cluster = f"{name}.default.secondary"
         has_endpoints(ingress, cluster, 1)
         has_endpoints(gateways["secondary"], cluster, 1)
-        answers(case.client(ports[name]), name)
+        assert_served_by(case.client(ports[name]), name)
         assert connections(ingress, cluster) >= 1
         assert connections(gateways["secondary"], cluster) >= 1
         assert bool(connections(gateways["primary"], "secondary")) == uses_local_gateway
@@ -162,4 +162,4 @@ def test_case_wanfed_gw(case: Case, gateways: Gateways) -> None:
         has_endpoints(gateways[here], there, 1)
         case.world.api(case.host(here)).kv_put("writer", here, dc=there)
         assert case.world.api(case.host(there)).kv_get("writer") == here
-    proof.wan_alive(case.world, PATIENCE_S)
+    proof.wan_alive(case.world, WAIT_TIMEOUT_S)

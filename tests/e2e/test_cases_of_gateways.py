@@ -9,7 +9,7 @@ from mesh_cases import (
     HTTP,
     VERSIONS,
     Case,
-    answers,
+    assert_served_by,
     becomes,
     connections,
     has_endpoints,
@@ -54,7 +54,7 @@ def test_case_gateway_without_services(case: Case) -> None:
 
 def test_case_ingress_gateway_simple(case: Case) -> None:
     _ingress(case, [_listener(9999, "tcp", case.s1)], case.service(case.s1))
-    answers(case.client(9999), case.s1)
+    assert_served_by(case.client(9999), case.s1)
 
 
 def test_case_ingress_gateway_grpc(case: Case) -> None:
@@ -77,24 +77,26 @@ def test_case_ingress_gateway_http(case: Case) -> None:
         case, [_listener(9999, "http", "router")], case.service(case.s1), case.service(case.s2)
     )
     for name in (case.s1, case.s2):
-        answer = answers(case.client(9999), name, f"/{name}/debug", Host="router.ingress.consul")
-        assert answer["path"] == "/debug"
+        response = assert_served_by(
+            case.client(9999), name, f"/{name}/debug", Host="router.ingress.consul"
+        )
+        assert response["path"] == "/debug"
 
 
 def test_case_ingress_gateway_multiple_services(case: Case) -> None:
     case.configure("proxy-defaults", "global", **HTTP)
     listeners = [_listener(9999, "http", "*"), _listener(9998, "http", case.s1, "test.example.com")]
     _ingress(case, listeners, case.service(case.s1), case.service(case.s2))
-    answers(case.client(9999), case.s1, Host=f"{case.s1}.ingress.consul")
-    answers(case.client(9999), case.s2, Host=f"{case.s2}.ingress.consul")
-    answers(case.client(9998), case.s1, Host="test.example.com")
+    assert_served_by(case.client(9999), case.s1, Host=f"{case.s1}.ingress.consul")
+    assert_served_by(case.client(9999), case.s2, Host=f"{case.s2}.ingress.consul")
+    assert_served_by(case.client(9998), case.s1, Host="test.example.com")
 
 
 def test_case_ingress_gateway_tls(case: Case) -> None:
     def answers_https(host: str, port: int) -> None:
         context = case.tls_context()
         client = Api(lambda _: context.wrap_socket(case.connect(port), server_hostname=host))
-        answers(client, case.s1, Host=f"{host}:{port}")
+        assert_served_by(client, case.s1, Host=f"{host}:{port}")
 
     case.configure("proxy-defaults", "global", **HTTP)
     listeners = [
@@ -116,7 +118,7 @@ def _terminates(case: Case, cluster: str, instance: str, **definition: object) -
     case.are_up(s1)
     has_endpoints(gateway, cluster, 1)
     has_endpoints(s1.admin, cluster, 1)
-    answers(s1.upstreams[case.s2], instance)
+    assert_served_by(s1.upstreams[case.s2], instance)
     assert connections(gateway, cluster) >= 1
     return gateway
 

@@ -13,14 +13,14 @@ import pytest
 from mesh_cases import (
     HTTP,
     Case,
-    answers,
+    assert_served_by,
     becomes,
     eventually,
     has_endpoints,
     one_datacenter,
 )
 
-from proconsul.testing.datacenters.mesh import PATIENCE_S, Instance, Json, Mesh, upstream
+from proconsul.testing.datacenters.mesh import WAIT_TIMEOUT_S, Instance, Json, Mesh, upstream
 from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.worlds import Api, Worlds
 
@@ -92,12 +92,12 @@ def _receives(sink: socket.socket, *patterns: str) -> None:
         if missing:
             raise Missing(missing)
 
-    until(read, "statistics arrive", PATIENCE_S, interval_s=0)
+    until(read, "statistics arrive", WAIT_TIMEOUT_S, interval_s=0)
 
 
 def test_case_basic(case: Case) -> None:
     s1, s2 = _pair(case)
-    answers(s1.upstreams[case.s2], s2.id)
+    assert_served_by(s1.upstreams[case.s2], s2.id)
 
 
 def test_case_badauthz(case: Case) -> None:
@@ -135,7 +135,7 @@ def test_a_denied_caller_does_not_hear_a_service_that_speaks_first(case: Case, o
 
 def test_case_http(case: Case) -> None:
     s1, s2 = _http_pair(case)
-    answers(s1.upstreams[case.s2], s2.id)
+    assert_served_by(s1.upstreams[case.s2], s2.id)
     # Consul 1.8 has the filter `ext_authz` where we have `rbac`.
     for listener, wanted in (("public_listener:", ["rbac", "router"]), (f"{case.s2}:", ["router"])):
         (manager,) = s1.admin.listener(listener)["filter_chains"][0]["filters"]
@@ -193,7 +193,7 @@ def test_case_centralconf(case: Case) -> None:
     s2 = case.service(case.s2, proxy={"Config": {"envoy_prometheus_bind_addr": "0.0.0.0:2345"}})
     case.are_up(s1, s2)
     has_endpoints(s1.admin, f"{case.s2}.default.primary", 1)
-    answers(s1.upstreams[case.s2], s2.id)
+    assert_served_by(s1.upstreams[case.s2], s2.id)
     _page_shows(
         case.client(1234),
         "/metrics",
@@ -207,7 +207,7 @@ def test_case_centralconf(case: Case) -> None:
 
 def test_case_prometheus(case: Case) -> None:
     s1, s2 = _http_pair(case, envoy_prometheus_bind_addr="0.0.0.0:1234")
-    answers(s1.upstreams[case.s2], s2.id)
+    assert_served_by(s1.upstreams[case.s2], s2.id)
     _page_shows(
         case.client(1234),
         "/metrics",
@@ -219,7 +219,7 @@ def test_case_prometheus(case: Case) -> None:
 
 def test_case_stats_proxy(case: Case) -> None:
     s1, s2 = _http_pair(case, envoy_stats_bind_addr="0.0.0.0:1239")
-    answers(s1.upstreams[case.s2], s2.id)
+    assert_served_by(s1.upstreams[case.s2], s2.id)
     _page_shows(
         case.client(1239),
         "/stats",
@@ -238,7 +238,7 @@ def test_case_stats_proxy(case: Case) -> None:
 def test_case_statsd_udp(case: Case) -> None:
     sink, url = _statsd(case)
     s1, s2 = _http_pair(case, None, envoy_statsd_url=url, envoy_stats_flush_interval="1s")
-    answers(s1.upstreams[case.s2], s2.id)
+    assert_served_by(s1.upstreams[case.s2], s2.id)
     _receives(sink, r"^envoy\.")
 
 
@@ -251,7 +251,7 @@ def test_case_dogstatsd_udp(case: Case) -> None:
         envoy_stats_tags=["foo=bar"],
         envoy_stats_flush_interval="1s",
     )
-    answers(s1.upstreams[case.s2], s2.id)
+    assert_served_by(s1.upstreams[case.s2], s2.id)
     tags = (f"local_cluster:{case.s1}", f"envoy.cluster_name:1a47f6e1~{case.s2}", "foo:bar")
     _receives(sink, r"^envoy\.", *(f"[#,]{tag}(,|$)" for tag in tags))
     bootstrap = s1.admin.api.get("/config_dump")["configs"][0]["bootstrap"]
@@ -285,13 +285,17 @@ def test_case_zipkin(case: Case) -> None:
     collector.listen()
     settings = _zipkin_settings(collector.getsockname()[1])
     s1, s2 = _http_pair(case, {"Config": settings}, **settings)
-    answer = answers(s1.upstreams[case.s2], s2.id, **{"x-client-trace-id": "test-sentinel"})
+    response = assert_served_by(
+        s1.upstreams[case.s2], s2.id, **{"x-client-trace-id": "test-sentinel"}
+    )
 
     def is_reported() -> bool:
         with collector.accept()[0] as connection, connection.makefile("rb") as request:
             request.readline()
             assert http.client.parse_headers(request)["transfer-encoding"] == "chunked"
             spans = request.read(int(request.readline(), 16))
-        return answer["headers"]["x-b3-traceid"] in [span["traceId"] for span in json.loads(spans)]
+        return response["headers"]["x-b3-traceid"] in [
+            span["traceId"] for span in json.loads(spans)
+        ]
 
     becomes(is_reported, True)

@@ -236,8 +236,8 @@ def test_a_dialog_does_not_overwrite_a_change_made_meanwhile(
     console: Console, api: Api, endpoint: str, fields: dict[str, str], address: str
 ) -> None:
     method = "PUT" if endpoint.startswith("acl") else "POST"
-    _, _, answer = api.request(method, f"/v1/{endpoint}", json.dumps(fields).encode())
-    created = json.loads(answer)
+    _, _, response = api.request(method, f"/v1/{endpoint}", json.dumps(fields).encode())
+    created = json.loads(response)
     identifier = created.get("AccessorID") or created["ID"]
     console.visit(address.format(identifier))
     console.press("Edit")

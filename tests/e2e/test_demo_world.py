@@ -11,7 +11,7 @@ from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
 from proconsul.testing.datacenters.programs import Programs
 from proconsul.testing.datacenters.spec import world_spec
-from proconsul.testing.datacenters.waiting import PATIENCE_S
+from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
 
@@ -26,19 +26,19 @@ def world(worlds: Worlds) -> Iterator[World]:
 
 
 def test_servers_see_each_other_alive(world: World) -> None:
-    proof.wan_alive(world, PATIENCE_S)
+    proof.wan_alive(world, WAIT_TIMEOUT_S)
 
 
 def test_federation_states_of_both_on_both_sides(world: World) -> None:
-    proof.federation_states(world, PATIENCE_S)
+    proof.federation_states(world, WAIT_TIMEOUT_S)
 
 
 def test_kv_both_ways(world: World) -> None:
-    proof.kv(world, PATIENCE_S)
+    proof.kv(world, WAIT_TIMEOUT_S)
 
 
 def test_service_is_found_from_the_other_datacenter(world: World) -> None:
-    proof.service(world, PATIENCE_S)
+    proof.service(world, WAIT_TIMEOUT_S)
 
 
 def test_kernel_counted_nothing_direct(world: World) -> None:
@@ -63,4 +63,4 @@ def test_the_counters_notice_a_direct_attempt() -> None:
 
 def test_secondary_servers_reach_the_primarys_gateways(world: World) -> None:
     gateway = world.gateways("dc1")[0]
-    world.network.connect(world.servers("dc2")[0], (gateway.wan, 8443), PATIENCE_S).close()
+    world.network.connect(world.servers("dc2")[0], (gateway.wan, 8443), WAIT_TIMEOUT_S).close()

@@ -13,7 +13,7 @@ from e2e_support import settles
 
 from proconsul.testing import peers
 from proconsul.testing.datacenters import netns
-from proconsul.testing.datacenters.waiting import PATIENCE_S
+from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 _DEV = [sys.executable, "-m", "proconsul.cli.main", "dev"]
@@ -66,15 +66,15 @@ def test_stays_up_publishes_http_and_ends_on_interrupt(tmp_path: Path) -> None:
             if "Ctrl-C" in line:
                 break
         assert url, "".join(seen)
-        with urllib.request.urlopen(f"{url}/v1/status/leader", timeout=PATIENCE_S) as answer:
-            assert b":8300" in answer.read()
+        with urllib.request.urlopen(f"{url}/v1/status/leader", timeout=WAIT_TIMEOUT_S) as response:
+            assert b":8300" in response.read()
         assert f"{url}/ui/" in "".join(seen)
-        with urllib.request.urlopen(url, timeout=PATIENCE_S) as answer:
-            assert b"<title>proconsul</title>" in answer.read()
+        with urllib.request.urlopen(url, timeout=WAIT_TIMEOUT_S) as response:
+            assert b"<title>proconsul</title>" in response.read()
         assert _namespaces_of(process.pid)
         process.send_signal(signal.SIGINT)
         rest = output.read()
-        assert process.wait(PATIENCE_S) == 0, rest
+        assert process.wait(WAIT_TIMEOUT_S) == 0, rest
     assert "no process, no namespace is left" in rest
     assert not _namespaces_of(process.pid)
     assert not _agents_in(tmp_path)
@@ -90,7 +90,7 @@ def test_ends_cleanly_when_nobody_reads_any_more(tmp_path: Path) -> None:
     process.stdout.close()
     with process.stderr as complaints:
         assert complaints.read() == ""
-    assert process.wait(PATIENCE_S) == 0
+    assert process.wait(WAIT_TIMEOUT_S) == 0
     assert not _agents_in(tmp_path)
 
 

@@ -13,13 +13,13 @@ from collections import Counter
 from functools import partial
 
 import pytest
+from deployments import CONFIG, OURS, THEIRS, is_interruption, normal
 from e2e_support import QUIET_MACHINE, gateways_pass, measured, proven
-from estates import CONFIG, OURS, THEIRS, is_interruption, normal
 from typing_extensions import override
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.spec import DatacenterSpec, Host, WorldSpec
-from proconsul.testing.datacenters.waiting import PATIENCE_S, Missing
+from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
 
@@ -77,7 +77,7 @@ class Application(threading.Thread):
 
     def close(self) -> None:
         self._stopped.set()
-        self.join(PATIENCE_S)
+        self.join(WAIT_TIMEOUT_S)
         assert not self.is_alive()
 
 
@@ -104,8 +104,8 @@ def _add_ours(world: World, datacenter: str) -> Host:
 
 
 def _leaves(world: World, host: Host) -> None:
-    world.api(host, PATIENCE_S).put("/v1/agent/leave")
-    assert world.agent(host).wait(PATIENCE_S), (
+    world.api(host, WAIT_TIMEOUT_S).put("/v1/agent/leave")
+    assert world.agent(host).wait(WAIT_TIMEOUT_S), (
         f"{host.label} does not end:\n{world.agent(host).tail()}"
     )
     world.retire(host)
@@ -113,7 +113,7 @@ def _leaves(world: World, host: Host) -> None:
 
 def _exchange(world: World, gateway: Host) -> None:
     world.agent(gateway).signal(15)
-    assert world.agent(gateway).wait(PATIENCE_S)
+    assert world.agent(gateway).wait(WAIT_TIMEOUT_S)
     world.envoy(gateway).kill()
     world.become(gateway, OURS)
     world.start_host(gateway)
@@ -122,7 +122,7 @@ def _exchange(world: World, gateway: Host) -> None:
 def test_a_used_federation_becomes_ours(worlds: Worlds) -> None:
     parts = tuple(DatacenterSpec(name, software=THEIRS, clients=1) for name in ("dc1", "dc2"))
     with worlds(WorldSpec(parts, log_level="INFO", agent_config=SETTINGS)) as world:
-        proof.whole(world, PATIENCE_S)
+        proof.whole(world, WAIT_TIMEOUT_S)
         for client in world.clients():
             world.api(client).put("/v1/agent/service/register", {"Name": SERVICE, "Port": 5432})
             world.api(client).kv_put("known", client.datacenter.name)
@@ -130,7 +130,7 @@ def test_a_used_federation_becomes_ours(worlds: Worlds) -> None:
         applications = [Application(world, one, "dc2"), Application(world, two, "dc1")]
         # Both are replaced concurrently, since real Consul's autopilot looks every 10 s
         for server in [_add_ours(world, "dc2"), _add_ours(world, "dc1")]:
-            measured(f"{server.label} votes", partial(_votes, world, server), PATIENCE_S)
+            measured(f"{server.label} votes", partial(_votes, world, server), WAIT_TIMEOUT_S)
         for gateway in world.gateways():
             _restart_envoy(world, gateway)
         proven("ours stand beside the real ones", proof.whole, world)

@@ -7,13 +7,13 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 import pytest
+from deployment_checks import CHECKS, acls_are_ready
+from deployments import CONFIG, OURS, THEIRS
 from e2e_support import counter, measured, status_shows
-from estate_checks import CHECKS, acls_are_ready
-from estates import CONFIG, OURS, THEIRS
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.spec import AclSpec, DatacenterSpec, WorldSpec
-from proconsul.testing.datacenters.waiting import PATIENCE_S
+from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
 
@@ -32,7 +32,7 @@ def world(worlds: Worlds) -> Iterator[World]:
         datacenters, log_level="INFO", acl=AclSpec(), agent_config={**CONFIG, **telemetry}
     )
     with worlds(spec) as world:
-        measured("whole", partial(proof.whole, world, PATIENCE_S), PATIENCE_S)
+        measured("whole", partial(proof.whole, world, WAIT_TIMEOUT_S), WAIT_TIMEOUT_S)
         acls_are_ready(world)
         yield world
 
@@ -59,4 +59,4 @@ def test_killed_and_restarted(world: World) -> None:
     for server in world.servers():
         world.kill_host(server)
         world.start_host(server)
-        measured("whole again", partial(proof.whole, world, PATIENCE_S), PATIENCE_S)
+        measured("whole again", partial(proof.whole, world, WAIT_TIMEOUT_S), WAIT_TIMEOUT_S)

@@ -15,7 +15,7 @@ from e2e_support import cluster_stat, counter, proven
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
 from proconsul.testing.datacenters.spec import world_spec
-from proconsul.testing.datacenters.waiting import PATIENCE_S, Missing, until
+from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing, until
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
 
@@ -83,7 +83,7 @@ def test_sixty_idle_seconds(world: World) -> None:
             raise Missing(", ".join(excesses))
         return grown
 
-    grown = until(last_minute, "an idle minute", IDLE_S + PATIENCE_S, interval_s=2.0)
+    grown = until(last_minute, "an idle minute", IDLE_S + WAIT_TIMEOUT_S, interval_s=2.0)
     print(f"[measured] {grown}")
     assert all(samples[-1].values()), "every counter has to count"
     for server in world.servers():

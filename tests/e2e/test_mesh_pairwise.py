@@ -27,7 +27,7 @@ from pairwise_world import PATH, Federation
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.spec import GATEWAY_PORT
-from proconsul.testing.datacenters.waiting import PATIENCE_S, Missing, until
+from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing, until
 from proconsul.testing.worlds import AclSpec, Api, LoopbackNetwork, Worlds, world_spec
 
 SECONDS = float(os.environ.get("FUZZ_SECONDS", "0"))
@@ -43,7 +43,7 @@ _GATEWAY_HOPS = {"local": ["local-gateway", "remote-gateway"], "remote": ["remot
 def federation(worlds: Worlds) -> Iterator[Federation]:
     spec = world_spec(2, acl=AclSpec(), agent_config=CENTRAL, log_level="INFO")
     with ExitStack() as stack, worlds(spec, LoopbackNetwork()) as world:
-        proof.whole(world, PATIENCE_S)
+        proof.whole(world, WAIT_TIMEOUT_S)
         yield Federation(stack, world)
 
 
@@ -114,10 +114,10 @@ def _arrives(federation: Federation, call: Call, role: str) -> None:
 def _is_denied(federation: Federation, call: Call) -> None:
     for _ in range(2):
         try:
-            answer = federation.call(call.port, call.host, call.case.protocol)
+            responder = federation.call(call.port, call.host, call.case.protocol)
         except OSError:
             continue
-        raise Missing(f"{answer} answers")
+        raise Missing(f"{responder} answers")
     path = _why(federation, call, "fails")
     _expect(path, _causes(path), {"denied"})
 
@@ -173,7 +173,7 @@ def test_no_host_keeps_an_ingress_gateway_with_tls_from_working(federation: Fede
     roots = federation.mesh.primary.get("/v1/connect/ca/roots")["Roots"]
     context = ssl.create_default_context(cadata=roots[0]["RootCert"])
 
-    def answer(port: int, host: str, certified: str = "") -> bytes:
+    def fetch(port: int, host: str, certified: str = "") -> bytes:
         def connect(timeout_s: float) -> socket.socket:
             with socket.create_connection((federation.address, port), timeout_s) as plain:
                 return context.wrap_socket(plain, server_hostname=certified or host)
@@ -194,9 +194,9 @@ def test_no_host_keeps_an_ingress_gateway_with_tls_from_working(federation: Fede
         for is_restarted in (False, True):
             if is_restarted:
                 federation.restart("ingress")
-            becomes(lambda: answer(21902, "shop.example"), b"wanted")
-            becomes(lambda: answer(21901, "db.service.consul"), b"wanted")
+            becomes(lambda: fetch(21902, "shop.example"), b"wanted")
+            becomes(lambda: fetch(21901, "db.service.consul"), b"wanted")
             # OpenSSL matches no wildcard that has a single label behind it.
-            becomes(lambda: answer(21901, "db.internal", "shop.example"), b"wanted")
+            becomes(lambda: fetch(21901, "db.internal", "shop.example"), b"wanted")
         with pytest.raises(ssl.SSLCertVerificationError):
-            answer(21901, "server.dc1.consul")
+            fetch(21901, "server.dc1.consul")

@@ -7,7 +7,7 @@ import json
 import pytest
 from e2e_support import command
 
-from proconsul.testing.datacenters.mesh import PATIENCE_S, Mesh, upstream
+from proconsul.testing.datacenters.mesh import WAIT_TIMEOUT_S, Mesh, upstream
 from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.worlds import AclSpec, Api, Worlds, world_spec
 
@@ -20,7 +20,7 @@ def _says(agent: Api, verdict: str, cause: str = "") -> None:
         if (report["Verdict"], (report["Problem"] or {}).get("Cause", "")) != (verdict, cause):
             raise Missing(str(report))
 
-    until(check, f"the verdict is {verdict} {cause}", PATIENCE_S, 0.2)
+    until(check, f"the verdict is {verdict} {cause}", WAIT_TIMEOUT_S, 0.2)
 
 
 def test_the_verdict_agrees_with_real_calls(worlds: Worlds) -> None:
@@ -62,5 +62,5 @@ def test_the_verdict_agrees_with_real_calls(worlds: Worlds) -> None:
                 raise Missing(text)
             return text
 
-        last = json.loads(until(explained, "the command succeeds", PATIENCE_S))["Paths"][-1]
+        last = json.loads(until(explained, "the command succeeds", WAIT_TIMEOUT_S))["Paths"][-1]
         assert (last["Target"], last["Role"]) == ("api in dc1", "used")

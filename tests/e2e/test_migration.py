@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from functools import partial
 
 import pytest
+from deployments import OURS, THEIRS, is_interruption
 from e2e_support import QUIET_MACHINE
-from estates import OURS, THEIRS, is_interruption
 from migration_load import DNS_PORT, SERVICE, Applications, Seen
 
 from proconsul.testing.datacenters.spec import (
@@ -95,7 +95,7 @@ def _meaning(text: str) -> str:
     return next((meaning for pattern, meaning in SAME if re.fullmatch(pattern, text)), text)
 
 
-def _estate() -> WorldSpec:
+def _deployment() -> WorldSpec:
     servers = DatacenterSpec("dc1", servers=3, gateways=0, software=THEIRS, clients=2)
     acl = AclSpec(open_reads=True)
     return WorldSpec((servers,), log_level="INFO", acl=acl, agent_config=CONFIG)
@@ -147,7 +147,7 @@ def _settled(world: World, host: Host) -> None:
 
 def _migrate(name: str, worlds: Worlds, ways: Sequence[Software]) -> Outcome:
     """Every agent becomes each of `ways` in turn."""
-    with worlds(_estate()) as world:
+    with worlds(_deployment()) as world:
         for host in world.hosts:
             until(partial(_settled, world, host), f"{host.name} is up", STEP_S)
         for client in world.clients():

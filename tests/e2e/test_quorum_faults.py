@@ -19,7 +19,7 @@ from quorum_load import Load
 
 from proconsul.testing.datacenters.quorum import ELECTION_TIMEOUT_S, Fault, Faults, quorum_spec
 from proconsul.testing.datacenters.spec import Software
-from proconsul.testing.datacenters.waiting import PATIENCE_S
+from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
 from proconsul.testing.linearizability import assert_linearizable
 from proconsul.testing.worlds import Worlds
 
@@ -165,10 +165,10 @@ def test_a_leader_that_goes_costs_no_election(worlds: Worlds, how: str) -> None:
                 leader = await load.settled()
                 start = clock()
                 if how == "leave":
-                    await load.ask(leader, "PUT", "/v1/agent/leave", timeout_s=PATIENCE_S)
+                    await load.request(leader, "PUT", "/v1/agent/leave", timeout_s=WAIT_TIMEOUT_S)
                 else:
                     world.agent(leader).signal(signal.SIGTERM)
-                assert await asyncio.to_thread(world.agent(leader).wait, PATIENCE_S)
+                assert await asyncio.to_thread(world.agent(leader).wait, WAIT_TIMEOUT_S)
                 await load.settled()
                 await asyncio.sleep(CALM_S)
                 return world.agent(leader).log.read_text(), load.longest_gap(start, clock())

@@ -17,7 +17,7 @@ from real_consul import OURS, THEIRS
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.spec import Host
-from proconsul.testing.datacenters.waiting import PATIENCE_S, Missing, until
+from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing, until
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
 
@@ -227,7 +227,7 @@ def _wakes(world: World, host: Host, path: str, change: Callable[[], None], want
 
     The query would wait longer than its client does. Other changes of the catalog may end it, too.
     """
-    api = world.api(host, PATIENCE_S)
+    api = world.api(host, WAIT_TIMEOUT_S)
     _, headers, body = api.request("GET", path)
     assert wanted not in body.decode()
     timer = threading.Timer(0.5, change)

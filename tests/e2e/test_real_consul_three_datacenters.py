@@ -7,7 +7,7 @@ import real_consul as real
 from real_consul import OURS, THEIRS
 
 from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.waiting import PATIENCE_S
+from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
 from proconsul.testing.worlds import Worlds
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
@@ -17,7 +17,7 @@ def test_three_datacenters(worlds: Worlds) -> None:
     with worlds(real.spec_of(THEIRS, OURS, THEIRS)) as world:
         proof.whole(world)
         with real.no_complaints(world):
-            proof.service(world, PATIENCE_S)
+            proof.service(world, WAIT_TIMEOUT_S)
             for host in world.servers():
                 for there in ("dc1", "dc2", "dc3"):
                     nodes = real.command(

@@ -7,12 +7,12 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 import pytest
+from deployment_checks import CHECKS, acls_are_ready
+from deployments import OURS, THEIRS, deployment
 from e2e_support import measured
-from estate_checks import CHECKS, acls_are_ready
-from estates import OURS, THEIRS, estate
 
 from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.waiting import PATIENCE_S
+from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
 
@@ -23,9 +23,9 @@ KINDS = {"real primary": (THEIRS, OURS, OURS), "our primary": (OURS, THEIRS, OUR
 
 @pytest.fixture(scope="module", params=KINDS)
 def world(worlds: Worlds, request: pytest.FixtureRequest) -> Iterator[World]:
-    with worlds(estate(*KINDS[request.param], gateways=0)) as world:
+    with worlds(deployment(*KINDS[request.param], gateways=0)) as world:
         for prove in (proof.leaders, proof.wan_alive, proof.kv):
-            measured(prove.__name__, partial(prove, world, PATIENCE_S), PATIENCE_S)
+            measured(prove.__name__, partial(prove, world, WAIT_TIMEOUT_S), WAIT_TIMEOUT_S)
         acls_are_ready(world)
         yield world
 
@@ -36,7 +36,7 @@ def test_what_all_share(world: World, check: Callable[[World], None]) -> None:
 
 
 def test_service_of_the_primary_is_found(world: World) -> None:
-    proof.service(world, PATIENCE_S)
+    proof.service(world, WAIT_TIMEOUT_S)
 
 
 @pytest.mark.parametrize("software", [OURS, THEIRS], ids=["ours", "theirs"])
@@ -45,4 +45,4 @@ def test_killed_and_restarted(world: World, software: object) -> None:
     world.kill_host(server)
     world.start_host(server)
     for prove in (proof.leaders, proof.wan_alive, proof.kv):
-        prove(world, PATIENCE_S)
+        prove(world, WAIT_TIMEOUT_S)

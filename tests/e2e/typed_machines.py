@@ -14,7 +14,7 @@ from itertools import product
 from pathlib import Path
 
 from proconsul.testing.datacenters import netns
-from proconsul.testing.datacenters.waiting import PATIENCE_S
+from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
 
 ALL_OPEN = "*filter\nCOMMIT\n"
 
@@ -83,13 +83,13 @@ class Machine:
         finally:
             netns.remove(self.namespace)
 
-    def types(self, text: str, within_s: float = PATIENCE_S) -> str:
+    def types(self, text: str, within_s: float = WAIT_TIMEOUT_S) -> str:
         """What a block prints. Fails the test where its last command does, or nothing ends."""
         output, status = self.tries(text, within_s)
         assert status == 0, f"machine {self.number}: {text}\n{output}\n{self.logs()}"
         return output
 
-    def tries(self, text: str, within_s: float = PATIENCE_S) -> tuple[str, int]:
+    def tries(self, text: str, within_s: float = WAIT_TIMEOUT_S) -> tuple[str, int]:
         assert self._shell.stdin is not None
         assert self._shell.stdout is not None
         self._steps += 1
@@ -133,7 +133,9 @@ def some_machines(
         yield machines
 
 
-def until_seen(machine: Machine, command: str, wanted: str, within_s: float = PATIENCE_S) -> str:
+def until_seen(
+    machine: Machine, command: str, wanted: str, within_s: float = WAIT_TIMEOUT_S
+) -> str:
     deadline = time.monotonic() + within_s
     while True:
         output, _ = machine.tries(command)

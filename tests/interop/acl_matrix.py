@@ -141,7 +141,7 @@ WRITES: list[tuple[str, Any]] = [
     ("query/" + UNKNOWN, {"Name": "q", "Service": {"Service": "web"}}),
 ]  # fmt: skip
 
-RIGHTS = [
+PERMISSIONS = [
     {"Resource": resource, "Segment": segment, "Access": access}
     for resource in ("acl", "keyring", "operator")
     for segment in ("",)
@@ -174,7 +174,7 @@ MORE: list[tuple[str, str, Any]] = [
     ),
     ("DELETE", "query/" + NOTHING, None),
     ("GET", "query/nothing/execute", None),
-    ("POST", "internal/acl/authorize", RIGHTS),
+    ("POST", "internal/acl/authorize", PERMISSIONS),
     ("POST", "internal/acl/authorize?dc=dc1", []),
     ("POST", "internal/acl/authorize", [{"Resource": "nonsense", "Access": "read"}]),
     ("POST", "internal/acl/authorize", [{"Resource": "node", "Access": "list"}]),

@@ -61,7 +61,7 @@ def call(
         connection.close()
 
 
-def answer(
+def call_json(
     agent: AgentProcess, method: str, target: str, body: Any = None, token: str = MASTER
 ) -> Any:
     """The JSON of a request that must succeed."""
@@ -74,7 +74,7 @@ def acl_ready(agent: AgentProcess) -> AgentProcess:
     """Wait until it knows the management token and leads."""
     until(lambda: call(agent, "GET", "/v1/acl/token/self")[0] == 200 and agent.leader())
     until(
-        lambda: answer(agent, "GET", "/v1/acl/token/self", token="anonymous")
+        lambda: call_json(agent, "GET", "/v1/acl/token/self", token="anonymous")
     )  # It is created later.
     return agent
 

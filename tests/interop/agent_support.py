@@ -48,7 +48,7 @@ KEEP_DEAD = {"cleanup_dead_servers": False}
 """Otherwise it depends on the speed of a restart whether autopilot removes the server meanwhile."""
 DYING = {"gossip_lan": {"probe_interval": "500ms", "probe_timeout": "400ms", "suspicion_mult": 6}}
 """How soon members that die are found dead: after 3.5 s, not 5; for tests that wait for that."""
-PATIENCE_S = 90.0
+WAIT_TIMEOUT_S = 90.0
 """An agent starts within 3 s on an idle machine, and within half a minute on a very busy one."""
 
 
@@ -69,7 +69,7 @@ def free_address() -> str:
             return address
 
 
-def until(check: Callable[[], T], seconds: float = PATIENCE_S, step: float = 0.05) -> T:
+def until(check: Callable[[], T], seconds: float = WAIT_TIMEOUT_S, step: float = 0.05) -> T:
     """Returns the first true result of `check`. Failed assertions and incomplete responses mean not yet."""
     deadline = time.monotonic() + seconds
     while True:
@@ -174,7 +174,7 @@ class AgentProcess:
         """Log lines of errors and warnings."""
         return [x for x in self.log().splitlines() if "[ERROR]" in x or "[WARN]" in x]
 
-    def ask(
+    def request(
         self, method: str, target: str, body: Any = None, timeout: float = 60.0
     ) -> tuple[int, dict[str, str], bytes]:
         """One HTTP request: status, headers, body. Structures are sent as JSON."""
@@ -190,19 +190,19 @@ class AgentProcess:
 
     def get(self, target: str, timeout: float = 60.0) -> Any:
         """The JSON response of a GET, which must succeed."""
-        status, _, body = self.ask("GET", target, timeout=timeout)
+        status, _, body = self.request("GET", target, timeout=timeout)
         assert status == 200, (status, body, target)
         return json.loads(body)
 
     def put(self, target: str, body: Any = None) -> Any:
         """The JSON response of a PUT, which must succeed; None for an empty one."""
-        status, _, answer = self.ask("PUT", target, body)
-        assert status == 200, (status, answer, target)
-        return json.loads(answer) if answer else None
+        status, _, response = self.request("PUT", target, body)
+        assert status == 200, (status, response, target)
+        return json.loads(response) if response else None
 
     def index(self, target: str) -> int:
         """The index of a response."""
-        return int(self.ask("GET", target)[1]["X-Consul-Index"])
+        return int(self.request("GET", target)[1]["X-Consul-Index"])
 
     def leader(self) -> str:
         """The leader's address as this agent says, "" for none."""
@@ -258,7 +258,7 @@ class Agents:
             agent.stop()
 
 
-def ready(agent: AgentProcess, seconds: float = PATIENCE_S) -> AgentProcess:
+def ready(agent: AgentProcess, seconds: float = WAIT_TIMEOUT_S) -> AgentProcess:
     """Wait until the agent answers reads through a leader, and its own node is in the catalog."""
     until(lambda: agent.get(f"/v1/catalog/node/{urllib.parse.quote(agent.name)}"), seconds)
     return agent
@@ -274,12 +274,12 @@ def synced(agent: AgentProcess) -> AgentProcess:
 def agreed(read: Callable[[Side], T], sides: Sequence[Side]) -> T:
     """Returns what `read` gives once it is the same for all sides. It is for state that arrives later."""
 
-    def answers() -> list[T]:
+    def responses() -> list[T]:
         found = [read(side) for side in sides]
-        assert all(answer == found[0] for answer in found), found
+        assert all(response == found[0] for response in found), found
         return found
 
-    return until(answers)[0]
+    return until(responses)[0]
 
 
 @contextmanager

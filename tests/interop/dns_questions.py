@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 from typing import Any
 
-from dns_support import Ask
+from dns_support import DnsQuery
 
 
 def _service(node: str, address: str, **service: Any) -> dict[str, Any]:
@@ -72,7 +72,7 @@ def catalog() -> list[dict[str, Any]]:
 
 EXACT = [
     *(
-        Ask(f"{name}.consul", kind)
+        DnsQuery(f"{name}.consul", kind)
         for name, kind in itertools.product(
             ("web.service", "db.service", "ext.service", "int.service", "self.service",
              "loop.service", "dup.service", "hosted.service", "inner.service", "tagged.service",
@@ -82,7 +82,7 @@ EXACT = [
         )
     ),
     *(
-        Ask(name, kind)
+        DnsQuery(name, kind)
         for name, kind in (
             ("primary.web.service.consul", "A"), ("PRIMARY.Web.Service.Consul", "SRV"),
             ("v.1.web.service.consul", "A"), ("nope.web.service.consul", "A"),
@@ -118,7 +118,7 @@ EXACT = [
         )
     ),
     *(
-        Ask(name, kind, tcp, edns)
+        DnsQuery(name, kind, tcp, edns)
         for name, kind, (tcp, edns) in itertools.product(
             ("web.service.consul", "ext.service.consul", "exm.service.consul",
              "www.example.com", "nope.service.consul", "consul", "4.0.1.10.in-addr.arpa"),
@@ -126,23 +126,23 @@ EXACT = [
             ((True, 0), (False, 512), (False, 4096), (True, 4096)),
         )
     ),
-    *(Ask("exm.service.consul", kind) for kind in ("A", "SRV")),
-    *(Ask("many.service.consul", kind, True) for kind in ("A", "SRV", "ANY")),
-    Ask("many.service.consul", "A", False, 4096),
-    Ask("many.service.consul", "SRV", False, 8192),
+    *(DnsQuery("exm.service.consul", kind) for kind in ("A", "SRV")),
+    *(DnsQuery("many.service.consul", kind, True) for kind in ("A", "SRV", "ANY")),
+    DnsQuery("many.service.consul", "A", False, 4096),
+    DnsQuery("many.service.consul", "SRV", False, 8192),
     *(
-        Ask(name, "A", False, 1400, bytes.fromhex(subnet))
+        DnsQuery(name, "A", False, 1400, bytes.fromhex(subnet))
         for name in ("web.service.consul", "nope.query.consul", "nope.service.consul")
         for subnet in ("0001180001020300"[:14], "000120000a010004", "00023800200108b8000000",
                        "00000000")
     ),
 ]  # fmt: skip
 DRAWN = [
-    *(Ask("many.service.consul", kind) for kind in ("A", "SRV", "ANY", "AAAA")),
-    *(Ask("many.service.consul", kind, False, edns)
+    *(DnsQuery("many.service.consul", kind) for kind in ("A", "SRV", "ANY", "AAAA")),
+    *(DnsQuery("many.service.consul", kind, False, edns)
       for kind in ("A", "SRV", "ANY") for edns in (400, 512, 513, 600, 900, 1232, 2048)),
-    Ask("few.service.consul"), Ask("few.service.consul", "SRV"),
-    *(Ask("few.service.consul", "SRV", False, edns) for edns in (513, 700)),
+    DnsQuery("few.service.consul"), DnsQuery("few.service.consul", "SRV"),
+    *(DnsQuery("few.service.consul", "SRV", False, edns) for edns in (513, 700)),
 ]  # fmt: skip
 
 RAW = [

@@ -19,7 +19,7 @@ PORT = 8600
 TIMEOUT_S = 60.0
 
 
-class Ask(NamedTuple):
+class DnsQuery(NamedTuple):
     """One question. `edns` is the buffer's size, 0 for none; `subnet` an option's bytes."""
 
     name: str

@@ -82,9 +82,9 @@ class EnvoyProcess:
     async def admin_get(self, path: str) -> str:
         reader, writer = await asyncio.open_connection(*self.admin)
         writer.write(f"GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
-        answer = await reader.read()
+        response = await reader.read()
         writer.close()
-        return answer.decode(errors="replace")
+        return response.decode(errors="replace")
 
 
 @contextlib.asynccontextmanager
@@ -179,7 +179,7 @@ class Client:
     reader: asyncio.StreamReader
     writer: asyncio.StreamWriter
 
-    async def ask(self, text: str) -> str:
+    async def request(self, text: str) -> str:
         self.writer.write(text.encode() + b"\n")
         async with asyncio.timeout(30):
             return (await self.reader.readline()).decode().strip()

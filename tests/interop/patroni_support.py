@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from acl_support import answer, call
+from acl_support import call, call_json
 from agent_support import AgentProcess, free_address
 from programs_support import python_program, running, token_for
 
@@ -86,5 +86,5 @@ def leader(server: AgentProcess) -> str:
 
 def registered(server: AgentProcess, role: str) -> list[str]:
     """The names of the members that are healthy in this role according to the catalog."""
-    found = answer(server, "GET", f"/v1/health/service/shop?passing&tag={role}")
+    found = call_json(server, "GET", f"/v1/health/service/shop?passing&tag={role}")
     return [entry["Service"]["ID"].rpartition("/")[2] for entry in found]

@@ -16,7 +16,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from acl_support import MASTER, acl_ready, acls, answer
+from acl_support import MASTER, acl_ready, acls, call_json
 from agent_support import OURS, THEIRS, AgentProcess, Agents, until
 
 from proconsul.testing import peers
@@ -33,7 +33,7 @@ def denying_server(path: Path, **config: Any) -> Iterator[AgentProcess]:
     agents = Agents(path)
     try:
         server = acl_ready(agents.server(SERVER, "srv", **acls(agent=MASTER), **config))
-        until(lambda: answer(server, "GET", "/v1/health/node/srv"))
+        until(lambda: call_json(server, "GET", "/v1/health/node/srv"))
         yield server
     finally:
         agents.close()
@@ -42,8 +42,8 @@ def denying_server(path: Path, **config: Any) -> Iterator[AgentProcess]:
 def token_for(agent: AgentProcess, rules: str) -> str:
     """The secret of a new token with these rules."""
     policy = {"Name": f"policy-{next(_policies)}", "Rules": rules}
-    answer(agent, "PUT", "/v1/acl/policy", policy)
-    token = answer(agent, "PUT", "/v1/acl/token", {"Policies": [{"Name": policy["Name"]}]})
+    call_json(agent, "PUT", "/v1/acl/policy", policy)
+    token = call_json(agent, "PUT", "/v1/acl/token", {"Policies": [{"Name": policy["Name"]}]})
     return str(token["SecretID"])
 
 

@@ -22,16 +22,22 @@ class Cluster:
     """Servers by name, on addresses of their own, that expect each other."""
 
     def __init__(
-        self, agents: Agents, mixture: str, patience: int = 5, impatience: int = 3, **config: Any
+        self,
+        agents: Agents,
+        mixture: str,
+        raft_multiplier: int = 5,
+        leader_multiplier: int = 3,
+        **config: Any,
     ) -> None:
         config["autopilot"] = KEEP_DEAD | config.get("autopilot", {})
         self.servers = [
             agents.make(
                 PROGRAMS[letter], f"s{i}", server=True, bootstrap_expect=len(mixture),
                 connect={"enabled": True}, retry_interval="1s",
-                # The impatient are usually the first to lead: the kind that the mixture has most of.
+                # The majority kind has the shorter timeouts, so it usually leads first.
                 performance={
-                    **STEADY, "raft_multiplier": impatience if letter == mixture[1] else patience,
+                    **STEADY,
+                    "raft_multiplier": leader_multiplier if letter == mixture[1] else raft_multiplier,
                 }, **config,
             )
             for i, letter in enumerate(mixture)
@@ -66,8 +72,8 @@ class Cluster:
         def dump(server: AgentProcess) -> dict[str, Any]:
             found = {}
             for target in STATE:
-                answer = server.ask("GET", target + ("&stale" if "?" in target else "?stale"))
-                found[target] = (answer[0], answer[2], answer[1].get("X-Consul-Index"))
+                response = server.request("GET", target + ("&stale" if "?" in target else "?stale"))
+                found[target] = (response[0], response[2], response[1].get("X-Consul-Index"))
             return {key: _comparable(key, value) for key, value in found.items()}
 
         def equal() -> dict[str, Any]:
@@ -103,13 +109,15 @@ def insist(server: AgentProcess, target: str, body: Any) -> None:
     until(lambda: server.put(target, body))
 
 
-def _comparable(target: str, answer: tuple[int, bytes, str | None]) -> Any:
+def _comparable(target: str, response: tuple[int, bytes, str | None]) -> Any:
     if target.startswith("/v1/catalog/services"):
         # Consul collects tags in a map: their order changes from one response to the next.
-        return answer[0], sorted(answer[1]), answer[2]
-    if target.startswith("/v1/catalog/node/") and answer[1] == b"null":
-        return answer[:2]  # Consul's index for a missing node falls to 1, and ours rises on purpose
-    return answer
+        return response[0], sorted(response[1]), response[2]
+    if target.startswith("/v1/catalog/node/") and response[1] == b"null":
+        return response[
+            :2
+        ]  # Consul's index for a missing node falls to 1, and ours rises on purpose
+    return response
 
 
 def term_of(server: AgentProcess) -> int:
@@ -128,7 +136,7 @@ def write_something(server: AgentProcess, tag: str) -> None:
     """Writes of all sorts, through any server."""
     for i in range(8):
         insist(server, f"/v1/kv/{tag}/{i}?flags={i}", f"value {i}")
-    server.ask("DELETE", f"/v1/kv/{tag}/3")
+    server.request("DELETE", f"/v1/kv/{tag}/3")
     insist(
         server, "/v1/catalog/register",
         {
@@ -159,10 +167,12 @@ def write_what_only_real_ones_write(server: AgentProcess, tag: str) -> None:
         {"Kind": "service-resolver", "Name": "db", "ConnectTimeout": "3s"},
     ):
         insist(server, "/v1/config", body)
-    server.ask("DELETE", "/v1/config/service-resolver/db")
+    server.request("DELETE", "/v1/config/service-resolver/db")
     intention = {"SourceName": tag, "DestinationName": "db", "Action": "allow"}
-    assert server.ask("POST", "/v1/connect/intentions", intention)[0] == 200
-    assert server.ask("POST", "/v1/query", {"Name": tag, "Service": {"Service": "web"}})[0] == 200
+    assert server.request("POST", "/v1/connect/intentions", intention)[0] == 200
+    assert (
+        server.request("POST", "/v1/query", {"Name": tag, "Service": {"Service": "web"}})[0] == 200
+    )
     insist(server, "/v1/txn", [{"KV": {"Verb": "set", "Key": f"{tag}/txn", "Value": "dA=="}}])
     session = until(lambda: server.put("/v1/session/create", {"Name": tag, "TTL": "600s"}))["ID"]
     assert server.put(f"/v1/kv/{tag}/locked?acquire={session}", b"l") is True

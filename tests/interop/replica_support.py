@@ -23,7 +23,7 @@ _RAFT, _TERM, _LEADER = b"\x01", 100, "127.0.0.1:1"
 
 def saved_state(server: AgentProcess) -> tuple[int, bytes]:
     """Returns the index and the content of a snapshot of this server's own state."""
-    status, _, archive = server.ask("GET", "/v1/snapshot?stale")
+    status, _, archive = server.request("GET", "/v1/snapshot?stale")
     assert status == 200, archive
     state = io.BytesIO()
     return read_archive(io.BytesIO(archive), state).index, state.getvalue()
@@ -56,7 +56,7 @@ def mixed_pair(agents: Agents, *, ours_leads: bool) -> tuple[AgentProcess, Agent
     ours.start("-retry-join", theirs.address)
     while (leader := leader_of(pair)).ours is not ours_leads:
         if leader.ours:
-            leader.ask("POST", "/v1/operator/raft/transfer-leader")
+            leader.request("POST", "/v1/operator/raft/transfer-leader")
         else:
             leader.stop()
             leader.start()

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from acl_support import MASTER, acl_ready, acls, answer, call
+from acl_support import MASTER, acl_ready, acls, call, call_json
 from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
 
 pytestmark = needs_consul
@@ -27,7 +27,7 @@ def pair(
     try:
         server = acl_ready(agents.server(first, "s1", **acls(agent=MASTER)))
         identity = {"NodeIdentities": [{"NodeName": "c1", "Datacenter": "dc1"}]}
-        own = answer(server, "PUT", "/v1/acl/token", identity)["SecretID"]
+        own = call_json(server, "PUT", "/v1/acl/token", identity)["SecretID"]
         config = acls(agent=own)
         config["acl"] |= {"token_ttl": "100ms", "policy_ttl": "100ms", "role_ttl": "100ms"}
         client = agents.client(second, "c1", server, **config)
@@ -38,9 +38,9 @@ def pair(
 
 def test_what_a_token_may_do_at_a_client(pair: Pair) -> None:
     server, client = pair
-    policy = answer(server, "PUT", "/v1/acl/policy", {"Name": "web", "Rules": WEB})
-    answer(server, "PUT", "/v1/acl/role", {"Name": "r", "Policies": [{"Name": "web"}]})
-    token = answer(server, "PUT", "/v1/acl/token", {"Roles": [{"Name": "r"}]})
+    policy = call_json(server, "PUT", "/v1/acl/policy", {"Name": "web", "Rules": WEB})
+    call_json(server, "PUT", "/v1/acl/role", {"Name": "r", "Policies": [{"Name": "web"}]})
+    token = call_json(server, "PUT", "/v1/acl/token", {"Roles": [{"Name": "r"}]})
     secret = token["SecretID"]
 
     def may(method: str, path: str, body: object = None) -> int:
@@ -51,9 +51,9 @@ def test_what_a_token_may_do_at_a_client(pair: Pair) -> None:
     assert may("PUT", "/v1/agent/service/register", db) == 403
     assert may("GET", "/v1/agent/self") == 403
     assert may("PUT", "/v1/kv/a", "1") == 403
-    assert list(answer(client, "GET", "/v1/agent/services", token=secret)) == ["web"]
+    assert list(call_json(client, "GET", "/v1/agent/services", token=secret)) == ["web"]
     # Consul's client is in legacy mode for a moment, and then asks otherwise.
-    until(lambda: answer(client, "GET", "/v1/agent/services", token="") == {})
+    until(lambda: call_json(client, "GET", "/v1/agent/services", token="") == {})
     until(
         lambda: (
             call(client, "GET", "/v1/agent/services", token="none")[::2] == (403, "ACL not found")
@@ -61,35 +61,35 @@ def test_what_a_token_may_do_at_a_client(pair: Pair) -> None:
     )
     rules = WEB + ' agent "c1" { policy = "read" } key "a" { policy = "write" }'
     path = f"/v1/acl/policy/{policy['ID']}"
-    answer(server, "PUT", path, {"Name": "web", "Rules": rules})
+    call_json(server, "PUT", path, {"Name": "web", "Rules": rules})
     until(lambda: may("GET", "/v1/agent/self") == 200)
     assert may("PUT", "/v1/kv/a", "1") == 200
-    answer(server, "DELETE", f"/v1/acl/token/{token['AccessorID']}")
+    call_json(server, "DELETE", f"/v1/acl/token/{token['AccessorID']}")
     until(lambda: may("GET", "/v1/agent/self") == 403)
     assert may("PUT", "/v1/kv/a", "1") == 403
 
 
 def test_the_clients_own_tokens(pair: Pair) -> None:
     server, client = pair
-    until(lambda: answer(server, "GET", "/v1/catalog/node/c1") is not None)
+    until(lambda: call_json(server, "GET", "/v1/catalog/node/c1") is not None)
     service = {"Name": "late", "Port": 2}
-    answer(client, "PUT", "/v1/agent/service/register", service)
-    answer(client, "PUT", "/v1/agent/token/default", {"Token": MASTER})
-    until(lambda: answer(server, "GET", "/v1/catalog/service/late"))
-    assert len(answer(client, "GET", "/v1/agent/services", token="")) >= 1
-    answer(client, "PUT", "/v1/agent/token/default", {"Token": ""})
-    until(lambda: answer(client, "GET", "/v1/agent/services", token="") == {})
+    call_json(client, "PUT", "/v1/agent/service/register", service)
+    call_json(client, "PUT", "/v1/agent/token/default", {"Token": MASTER})
+    until(lambda: call_json(server, "GET", "/v1/catalog/service/late"))
+    assert len(call_json(client, "GET", "/v1/agent/services", token="")) >= 1
+    call_json(client, "PUT", "/v1/agent/token/default", {"Token": ""})
+    until(lambda: call_json(client, "GET", "/v1/agent/services", token="") == {})
 
 
 def test_management_through_a_client(pair: Pair) -> None:
     server, client = pair
-    token = answer(client, "PUT", "/v1/acl/token", {"Description": "t"})
-    assert answer(server, "GET", f"/v1/acl/token/{token['AccessorID']}") == token
-    assert len(answer(client, "GET", "/v1/acl/tokens")) == len(
-        answer(server, "GET", "/v1/acl/tokens")
+    token = call_json(client, "PUT", "/v1/acl/token", {"Description": "t"})
+    assert call_json(server, "GET", f"/v1/acl/token/{token['AccessorID']}") == token
+    assert len(call_json(client, "GET", "/v1/acl/tokens")) == len(
+        call_json(server, "GET", "/v1/acl/tokens")
     )
     status, _, text = call(client, "PUT", "/v1/acl/bootstrap", token="")
     assert status == 403
     assert "ACL bootstrap no longer allowed" in text
-    assert answer(client, "GET", "/v1/acl/replication")["Enabled"] is False
-    assert answer(client, "DELETE", f"/v1/acl/token/{token['AccessorID']}") is True
+    assert call_json(client, "GET", "/v1/acl/replication")["Enabled"] is False
+    assert call_json(client, "DELETE", f"/v1/acl/token/{token['AccessorID']}") is True

@@ -41,16 +41,16 @@ class Server:
     def __init__(self, agent: AgentProcess) -> None:
         self.agent = agent
 
-    def ask(self, method: str, path: str, token: str, body: Any = None) -> tuple[int, Any]:
+    def request(self, method: str, path: str, token: str, body: Any = None) -> tuple[int, Any]:
         """Status and body."""
         secret = SECRETS[token]
         if secret:
             path += ("&" if "?" in path else "?") + f"token={secret}"
-        status, _, answer = self.agent.ask(method, f"/v1/{path}", body)
+        status, _, response = self.agent.request(method, f"/v1/{path}", body)
         if method == "GET" and path.partition("?")[0] in STATUS_ONLY:
-            return status, "" if status == 200 else answer.decode()
+            return status, "" if status == 200 else response.decode()
         # A real client says of an error that it came by RPC, ours does not.
-        text = answer.decode(errors="replace").replace("rpc error making call: ", "")
+        text = response.decode(errors="replace").replace("rpc error making call: ", "")
         text = re.sub(r"127\.\d+\.\d+\.\d+", "<address>", text)
         text = re.sub(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", "<id>", text)
         try:
@@ -60,8 +60,8 @@ class Server:
 
     def put(self, path: str, body: Any, method: str = "PUT") -> None:
         """Sends a request with all permissions, which must succeed."""
-        status, _, answer = self.agent.ask(method, f"/v1/{path}?token={MASTER}", body)
-        assert status == 200, (path, answer)
+        status, _, response = self.agent.request(method, f"/v1/{path}?token={MASTER}", body)
+        assert status == 200, (path, response)
 
     def post(self, path: str, body: Any) -> None:
         """As `put`."""
@@ -132,10 +132,10 @@ AGENT_TOKENS = {"agent": MASTER, "agent_master": AGENT_MASTER}
 
 def _is_synced(one: Server) -> bool:
     """Whether the agent has told the catalog all: its node, services and checks, in any order."""
-    found = str(one.ask("GET", "internal/federation-states", "master")) + str(
-        one.ask("GET", "health/state/passing", "master")
+    found = str(one.request("GET", "internal/federation-states", "master")) + str(
+        one.request("GET", "health/state/passing", "master")
     )
-    found += str(one.ask("GET", "catalog/node/vm", "master"))
+    found += str(one.request("GET", "catalog/node/vm", "master"))
     return all(part in found for part in ("dc1", "'web'", "'db'", "web1", "db1", "lan_ipv4"))
 
 
@@ -162,7 +162,7 @@ def servers(agents: Agents) -> tuple[Server, Server]:
         for command, name in ((OURS, "ours"), (THEIRS, "theirs"))
     ]
     for one in pair:
-        until(lambda one=one: "serfHealth" in str(one.ask("GET", "health/node/vm", "master")))
+        until(lambda one=one: "serfHealth" in str(one.request("GET", "health/node/vm", "master")))
         one.fill()
     for one in pair:
         until(lambda one=one: _is_synced(one))
@@ -171,9 +171,9 @@ def servers(agents: Agents) -> tuple[Server, Server]:
 
 def _tells_less(ours: tuple[int, Any], theirs: tuple[int, Any]) -> bool:
     """Whether ours keeps to itself what exists, where Consul tells callers who may not see it."""
-    (status, answer), text = ours, str(theirs[1])
-    if answer == "Permission denied":
-        named = f"{answer}: Missing service:write on web"
+    (status, response), text = ours, str(theirs[1])
+    if response == "Permission denied":
+        named = f"{response}: Missing service:write on web"
         unknown = "ACL not found"  # to servers is the agent's own master token, of which ours know
         return (
             theirs[0] == 404
@@ -183,13 +183,13 @@ def _tells_less(ours: tuple[int, Any], theirs: tuple[int, Any]) -> bool:
     if status == 404:  # to those who see the node, a hidden service is one that does not exist
         return theirs == (403, "Permission denied")
     hidden = {"OpIndex": 0, "What": 'service "web1" on node "far" doesn\'t exist'}
-    return status == 409 and answer["Errors"] == [hidden] and theirs[1]["Results"] == []
+    return status == 409 and response["Errors"] == [hidden] and theirs[1]["Results"] == []
 
 
 def _unlike(servers: tuple[Server, Server], method: str, path: str, body: Any = None) -> list[str]:
     found = []
     for token in SECRETS:
-        ours, theirs = (one.ask(method, path, token, body) for one in servers)
+        ours, theirs = (one.request(method, path, token, body) for one in servers)
         unlike = differences(list(ours), list(theirs))
         if unlike and not (_tells_less(ours, theirs) or _tells_less(theirs, ours)):
             found.append(f"{method} {path} {body or ''} as {token!r}: {'; '.join(unlike)}"[:400])
@@ -206,7 +206,7 @@ def test_policies_are_read_alike(servers: tuple[Server, Server]) -> None:
     unlike = []
     for number, rules in enumerate(RULE_TEXTS):
         policy = {"Name": f"rules-{number}", "Rules": rules}
-        ours, theirs = (one.ask("PUT", "acl/policy", "master", policy) for one in servers)
+        ours, theirs = (one.request("PUT", "acl/policy", "master", policy) for one in servers)
         # Consul reports an unfinished string in the following line (docs/divergence.md).
         if ours != theirs and str(ours) != str(theirs).replace(
             "At 2:6: literal", "At 1:7: literal"
@@ -243,16 +243,18 @@ def test_clients_resolve_tokens_through_servers_of_the_other_kind(
         )
     ]
     for client in clients:
-        until(lambda c=client: "web" in str(c.ask("GET", "catalog/services", "master")))
+        until(lambda c=client: "web" in str(c.request("GET", "catalog/services", "master")))
         # Real ones are slow to leave legacy mode, in which every other token is unknown.
         until(lambda c=client: _acls(c) == {"1"})
-        until(lambda c=client: c.ask("GET", "agent/self", "empty") == (403, "Permission denied"))
+        until(
+            lambda c=client: c.request("GET", "agent/self", "empty") == (403, "Permission denied")
+        )
         check = {"CheckID": "web", "TTL": "1h", "Status": "passing"}
         client.put("agent/service/register", {"ID": "web1", "Name": "web", "Check": check})
-        until(lambda c=client: "vm2" in str(c.ask("GET", "health/service/web", "master")))
+        until(lambda c=client: "vm2" in str(c.request("GET", "health/service/web", "master")))
     pair = clients[0], clients[1]
     # What a real client says of an error that came by RPC is left out of every comparison.
-    real, ours = (one.agent.ask("GET", f"/v1/kv/a?token={UNKNOWN}")[2] for one in pair)
+    real, ours = (one.agent.request("GET", f"/v1/kv/a?token={UNKNOWN}")[2] for one in pair)
     assert (real, ours) == (b"rpc error making call: ACL not found", b"ACL not found")
     unlike = [line for path in CLIENT_READS for line in _unlike(pair, "GET", path)]
     unlike += [line for path, body in CLIENT_WRITES for line in _unlike(pair, "PUT", path, body)]
@@ -261,9 +263,9 @@ def test_clients_resolve_tokens_through_servers_of_the_other_kind(
 
 def _acls(client: Server) -> set[str]:
     """The ACL modes that members show."""
-    status, _, answer = client.agent.ask("GET", f"/v1/agent/members?token={MASTER}")
+    status, _, response = client.agent.request("GET", f"/v1/agent/members?token={MASTER}")
     assert status == 200
-    return {member["Tags"]["acls"] for member in json.loads(answer)}
+    return {member["Tags"]["acls"] for member in json.loads(response)}
 
 
 @pytest.mark.parametrize(
@@ -276,19 +278,19 @@ def test_servers_of_one_quorum_leave_legacy_mode_and_know_the_same_tokens(
     name = "their lead" if first is THEIRS else "our lead"
     config = {"acl": {**ACL, "tokens": tokens}, "disable_coordinates": True}
     leader = Server(agents.server(first, name, **config))
-    until(lambda: leader.ask("GET", "acl/token/self", "master")[0] == 200)
+    until(lambda: leader.request("GET", "acl/token/self", "master")[0] == 200)
     joins = [leader.agent.address]
     follower = Server(
         agents.server(second, f"{name} follower", bootstrap=False, retry_join=joins, **config)
     )
-    until(lambda: len(leader.ask("GET", "status/peers", "master")[1]) == 2)
+    until(lambda: len(leader.request("GET", "status/peers", "master")[1]) == 2)
     leader.put("acl/policy", {"Name": "reads", "Rules": POLICIES["reads"]})
     leader.put("acl/token", {"SecretID": SECRETS["reads"], "Policies": [{"Name": "reads"}]})
     for server in (leader, follower):
         until(lambda s=server: _acls(s) == {"1"})
-        until(lambda s=server: len(s.ask("GET", "catalog/nodes?stale", "reads")[1]) == 2)
-        assert server.ask("GET", "catalog/nodes?stale", "") == (200, [])
-        refusal = server.ask("GET", "catalog/nodes?stale", "unknown")
+        until(lambda s=server: len(s.request("GET", "catalog/nodes?stale", "reads")[1]) == 2)
+        assert server.request("GET", "catalog/nodes?stale", "") == (200, [])
+        refusal = server.request("GET", "catalog/nodes?stale", "unknown")
         assert refusal == (403, "ACL not found")
 
 
@@ -296,11 +298,11 @@ EXPECTED = {
     token: dict(
         zip(
             ("catalog/nodes", "kv/web/x", "kv/x", "acl/policies", "agent/self"),
-            answers,
+            responses,
             strict=True,
         )
     )
-    for token, answers in {
+    for token, responses in {
         "reads": (200, 403, 403, 403, 403),
         "elsewhere": (200, 403, 403, 200, 403),
         "role": (200, 404, 403, 403, 403),
@@ -324,7 +326,7 @@ def test_a_secondary_without_tokens_of_its_own_asks_the_primary(
     primary = Server(
         agents.server(first, f"{name} primary", **config, acl={**ACL, "tokens": tokens})
     )
-    until(lambda: primary.ask("GET", "acl/token/self", "master")[0] == 200)
+    until(lambda: primary.request("GET", "acl/token/self", "master")[0] == 200)
     for policy in ("reads", "elsewhere", "web"):
         here = {"Datacenters": ["dc2"]} if policy == "elsewhere" else {}
         primary.put("acl/policy", {"Name": policy, "Rules": POLICIES[policy], **here})
@@ -344,17 +346,17 @@ def test_a_secondary_without_tokens_of_its_own_asks_the_primary(
             **config,
         )
     )
-    until(lambda: len(secondary.ask("GET", "catalog/nodes", "master")[1]) == 1)
+    until(lambda: len(secondary.request("GET", "catalog/nodes", "master")[1]) == 1)
     # The primary keeps back policies that do not count in itself: they must have been replicated
-    until(lambda: secondary.ask("GET", "acl/replication", "master")[1]["ReplicatedIndex"])
-    until(lambda: secondary.ask("GET", "acl/replication", "master")[1]["ReplicatedRoleIndex"])
-    until(lambda: primary.ask("GET", "catalog/nodes?dc=dc2", "master")[0] == 200)
+    until(lambda: secondary.request("GET", "acl/replication", "master")[1]["ReplicatedIndex"])
+    until(lambda: secondary.request("GET", "acl/replication", "master")[1]["ReplicatedRoleIndex"])
+    until(lambda: primary.request("GET", "catalog/nodes?dc=dc2", "master")[0] == 200)
     # A sync before the WAN join is denied, and repeated only after minutes or when the token is set.
     secondary.agent.put(f"/v1/agent/token/agent?token={MASTER}", {"Token": MASTER})
-    until(lambda: "lan_ipv4" in str(secondary.ask("GET", "catalog/nodes", "master")))
+    until(lambda: "lan_ipv4" in str(secondary.request("GET", "catalog/nodes", "master")))
     for token in ("reads", "elsewhere", "role", "empty", "", "unknown", "root"):
         for path in ("catalog/nodes", "kv/web/x", "kv/x", "acl/policies", "agent/self"):
-            far = primary.ask("GET", f"{path}{'&' if '?' in path else '?'}dc=dc2", token)
-            near = secondary.ask("GET", path, token)
+            far = primary.request("GET", f"{path}{'&' if '?' in path else '?'}dc=dc2", token)
+            near = secondary.request("GET", path, token)
             assert EXPECTED[token][path] == near[0], (path, token, near)
             assert path.startswith("agent") or far == near, (path, token, far)

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from acl_support import MASTER, acl_ready, acls, answer, call
+from acl_support import MASTER, acl_ready, acls, call, call_json
 from agent_support import OURS, STEADY, THEIRS, AgentProcess, Agents, needs_consul, until
 
 pytestmark = needs_consul
@@ -33,7 +33,7 @@ def pair(
         )  # fmt: skip
         acl_ready(follower)
         # A real follower refuses these calls until it has left its legacy mode.
-        until(lambda: answer(follower, "GET", "/v1/acl/policies?stale"))
+        until(lambda: call_json(follower, "GET", "/v1/acl/policies?stale"))
         yield leader, follower
     finally:
         agents.close()
@@ -43,7 +43,7 @@ def _same(pair: Pair) -> bool:
     """All rows with their indexes, hashes and times, each server by its own state."""
     for noun in ("policies", "roles", "tokens", "list"):
         leader, follower = (
-            answer(agent, "GET", f"/v1/acl/{noun}?stale", token=MASTER) for agent in pair
+            call_json(agent, "GET", f"/v1/acl/{noun}?stale", token=MASTER) for agent in pair
         )
         if leader != follower:
             return False
@@ -57,42 +57,42 @@ def _put(agent: AgentProcess, key: str, token: str) -> int:
 def test_both_hold_the_same(pair: Pair) -> None:
     leader, follower = pair
     until(lambda: _same(pair))
-    before = len(answer(follower, "GET", "/v1/acl/tokens?stale"))
+    before = len(call_json(follower, "GET", "/v1/acl/tokens?stale"))
     for agent, name in ((leader, "one"), (follower, "two")):
-        policy = answer(agent, "PUT", "/v1/acl/policy", {"Name": name, "Rules": RULES})
-        role = answer(
+        policy = call_json(agent, "PUT", "/v1/acl/policy", {"Name": name, "Rules": RULES})
+        role = call_json(
             agent, "PUT", "/v1/acl/role",
             {"Name": name, "Policies": [{"ID": policy["ID"]}],
              "ServiceIdentities": [{"ServiceName": "web", "Datacenters": ["dc1"]}],
              "NodeIdentities": [{"NodeName": "n", "Datacenter": "dc1"}]},
         )  # fmt: skip
-        token = answer(
+        token = call_json(
             agent, "PUT", "/v1/acl/token",
             {"Description": name, "Roles": [{"Name": name}], "ExpirationTTL": "1h", "Local": True},
         )  # fmt: skip
-        answer(agent, "PUT", f"/v1/acl/token/{token['AccessorID']}/clone", {"Description": "c"})
-        answer(agent, "PUT", f"/v1/acl/token/{token['AccessorID']}", {"Local": True})
-        answer(agent, "PUT", f"/v1/acl/role/{role['ID']}", {"Name": name + "x"})
-        answer(agent, "PUT", "/v1/acl/create", {"ID": f"leg-{name}", "Rules": RULES})
+        call_json(agent, "PUT", f"/v1/acl/token/{token['AccessorID']}/clone", {"Description": "c"})
+        call_json(agent, "PUT", f"/v1/acl/token/{token['AccessorID']}", {"Local": True})
+        call_json(agent, "PUT", f"/v1/acl/role/{role['ID']}", {"Name": name + "x"})
+        call_json(agent, "PUT", "/v1/acl/create", {"ID": f"leg-{name}", "Rules": RULES})
         until(lambda: _same(pair))
         # Who gets the right by a role's policy, whichever server is asked.
-        other = answer(agent, "PUT", "/v1/acl/token", {"Policies": [{"Name": name}]})
+        other = call_json(agent, "PUT", "/v1/acl/token", {"Policies": [{"Name": name}]})
         for server in pair:
             secret = other["SecretID"]
             until(lambda at=server, secret=secret: _put(at, "a/b", secret) == 200)
             assert _put(server, "b", secret) == 403
-        answer(agent, "DELETE", f"/v1/acl/policy/{policy['ID']}")
-        answer(agent, "DELETE", f"/v1/acl/token/{other['AccessorID']}")
+        call_json(agent, "DELETE", f"/v1/acl/policy/{policy['ID']}")
+        call_json(agent, "DELETE", f"/v1/acl/token/{other['AccessorID']}")
         until(lambda: _same(pair))
-    assert len(answer(follower, "GET", "/v1/acl/tokens?stale")) == before + 3 * 2
+    assert len(call_json(follower, "GET", "/v1/acl/tokens?stale")) == before + 3 * 2
 
 
 def test_tokens_of_old_get_accessors(pair: Pair) -> None:
     leader, follower = pair
-    answer(follower, "PUT", "/v1/acl/create", {"ID": "m", "Type": "management"})
+    call_json(follower, "PUT", "/v1/acl/create", {"ID": "m", "Type": "management"})
 
     def upgraded() -> bool:
-        token = answer(follower, "GET", "/v1/acl/token/self?stale", token="m")
+        token = call_json(follower, "GET", "/v1/acl/token/self?stale", token="m")
         return bool(token["AccessorID"] and token["Policies"])
 
     until(upgraded)
@@ -110,7 +110,7 @@ def test_another_bootstrap_by_the_file(pair: Pair) -> None:
     wrong = f"Invalid bootstrap reset index (specified 1, reset index: {index})"
     assert wrong in call(follower, "PUT", "/v1/acl/bootstrap", token="")[2]
     file.write_text(f"{index}\n")
-    token = answer(follower, "PUT", "/v1/acl/bootstrap", token="")
+    token = call_json(follower, "PUT", "/v1/acl/bootstrap", token="")
     assert token["ID"] == token["SecretID"]
     assert not file.exists()
     assert call(leader, "GET", "/v1/acl/tokens", token=token["ID"])[0] == 200

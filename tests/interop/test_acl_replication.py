@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from acl_support import MASTER, acl_ready, acls, answer, call
+from acl_support import MASTER, acl_ready, acls, call, call_json
 from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
 
 pytestmark = needs_consul
@@ -39,7 +39,7 @@ def pair(
 
 def _rows(agent: AgentProcess, noun: str) -> list[str]:
     """What is replicated, without what each datacenter counts for itself."""
-    rows = answer(agent, "GET", f"/v1/acl/{noun}")
+    rows = call_json(agent, "GET", f"/v1/acl/{noun}")
     return sorted(
         json.dumps({k: v for k, v in row.items() if not k.endswith("Index")}, sort_keys=True)
         for row in rows
@@ -54,7 +54,7 @@ def _same(primary: AgentProcess, secondary: AgentProcess) -> bool:
 
 
 def _status(agent: AgentProcess, query: str = "") -> dict[str, Any]:
-    found: dict[str, Any] = answer(agent, "GET", f"/v1/acl/replication{query}", token="")
+    found: dict[str, Any] = call_json(agent, "GET", f"/v1/acl/replication{query}", token="")
     return found
 
 
@@ -62,14 +62,14 @@ def test_what_the_secondary_writes_comes_back_from_the_primary(pair: Pair) -> No
     primary, secondary = pair
     until(lambda: _same(primary, secondary))
     before = len(_rows(secondary, "tokens"))
-    policy = answer(
+    policy = call_json(
         secondary, "PUT", "/v1/acl/policy",
         {"Name": "kv", "Rules": 'key_prefix "a/" { policy = "write" }'},
     )  # fmt: skip
-    role = answer(
+    role = call_json(
         secondary, "PUT", "/v1/acl/role", {"Name": "r", "Policies": [{"ID": policy["ID"]}]}
     )
-    token = answer(
+    token = call_json(
         secondary, "PUT", "/v1/acl/token", {"Description": "g", "Roles": [{"Name": "r"}]}
     )
     until(lambda: _same(primary, secondary))
@@ -80,13 +80,13 @@ def test_what_the_secondary_writes_comes_back_from_the_primary(pair: Pair) -> No
         until(lambda put=put: put("a/b")[0] == 200)
         assert put("c")[::2] == (403, "Permission denied")
         assert call(agent, "PUT", "/v1/kv/a/b", "1", "")[0] == 403
-    clone = answer(secondary, "PUT", f"/v1/acl/token/{accessor}/clone", {"Description": "c"})
-    answer(secondary, "PUT", f"/v1/acl/token/{accessor}", {"Description": "h"})
+    clone = call_json(secondary, "PUT", f"/v1/acl/token/{accessor}/clone", {"Description": "c"})
+    call_json(secondary, "PUT", f"/v1/acl/token/{accessor}", {"Description": "h"})
     until(lambda: _same(primary, secondary))
-    own = answer(secondary, "GET", "/v1/acl/token/self", token=clone["SecretID"])
+    own = call_json(secondary, "GET", "/v1/acl/token/self", token=clone["SecretID"])
     assert own["Roles"] == [{"ID": role["ID"], "Name": "r"}]
-    assert answer(secondary, "DELETE", f"/v1/acl/token/{accessor}") is True
-    assert answer(secondary, "DELETE", f"/v1/acl/role/{role['ID']}") is True
+    assert call_json(secondary, "DELETE", f"/v1/acl/token/{accessor}") is True
+    assert call_json(secondary, "DELETE", f"/v1/acl/role/{role['ID']}") is True
     until(lambda: _same(primary, secondary))
     until(lambda: call(secondary, "PUT", "/v1/kv/a/b", "1", secret)[2] == "ACL not found")
     assert len(_rows(secondary, "tokens")) == before + 1
@@ -95,16 +95,16 @@ def test_what_the_secondary_writes_comes_back_from_the_primary(pair: Pair) -> No
 
 def test_local_tokens_stay_where_they_are(pair: Pair) -> None:
     primary, secondary = pair
-    local = answer(secondary, "PUT", "/v1/acl/token", {"Description": "l", "Local": True})
+    local = call_json(secondary, "PUT", "/v1/acl/token", {"Description": "l", "Local": True})
     accessor, secret = local["AccessorID"], local["SecretID"]
-    assert answer(secondary, "GET", "/v1/acl/token/self", token=secret)["AccessorID"] == accessor
+    assert call_json(secondary, "GET", "/v1/acl/token/self", token=secret)["AccessorID"] == accessor
     assert call(primary, "GET", f"/v1/acl/token/{accessor}")[::2] == (403, "ACL not found")
     assert call(primary, "GET", "/v1/acl/token/self", token=secret)[::2] == (403, "ACL not found")
-    assert len(answer(secondary, "GET", "/v1/acl/tokens")) == 1 + len(
-        answer(secondary, "GET", "/v1/acl/tokens?dc=dc1")
+    assert len(call_json(secondary, "GET", "/v1/acl/tokens")) == 1 + len(
+        call_json(secondary, "GET", "/v1/acl/tokens?dc=dc1")
     )
     assert call(secondary, "PUT", "/v1/acl/bootstrap")[::2] == (500, "ACL support disabled")
-    assert answer(secondary, "DELETE", f"/v1/acl/token/{accessor}") is True
+    assert call_json(secondary, "DELETE", f"/v1/acl/token/{accessor}") is True
     assert call(secondary, "GET", "/v1/acl/token/self", token=secret)[0] == 403
 
 
@@ -132,18 +132,20 @@ def test_the_status_tells_the_truth(pair: Pair) -> None:
 
 def test_a_token_that_may_not_write_acls_replicates_no_tokens(pair: Pair) -> None:
     primary, secondary = pair
-    answer(primary, "PUT", "/v1/acl/policy", {"Name": "reads", "Rules": 'acl = "read"'})
-    reader = answer(primary, "PUT", "/v1/acl/token", {"Policies": [{"Name": "reads"}]})["SecretID"]
+    call_json(primary, "PUT", "/v1/acl/policy", {"Name": "reads", "Rules": 'acl = "read"'})
+    reader = call_json(primary, "PUT", "/v1/acl/token", {"Policies": [{"Name": "reads"}]})[
+        "SecretID"
+    ]
     until(lambda: _same(primary, secondary))
     before = _status(secondary)["LastError"]
-    answer(secondary, "PUT", "/v1/agent/token/replication", {"Token": reader})
-    answer(primary, "PUT", "/v1/acl/policy", {"Name": "later"})
-    answer(primary, "PUT", "/v1/acl/token", {"Policies": [{"Name": "later"}]})
+    call_json(secondary, "PUT", "/v1/agent/token/replication", {"Token": reader})
+    call_json(primary, "PUT", "/v1/acl/policy", {"Name": "later"})
+    call_json(primary, "PUT", "/v1/acl/token", {"Policies": [{"Name": "later"}]})
     until(lambda: _rows(primary, "policies") == _rows(secondary, "policies"))
     until(lambda: _status(secondary)["LastError"] > before)
     assert len(_rows(secondary, "tokens")) == len(_rows(primary, "tokens")) - 1
     until(lambda: "replication token in use does not grant acl:write" in secondary.log())
-    answer(
+    call_json(
         secondary, "PUT", "/v1/agent/token/replication",
         {"Token": MASTER},
     )  # fmt: skip

@@ -127,15 +127,15 @@ def test_keys_through_the_client(pair: Pair) -> None:
     (first,) = pair.same("/v1/kv/k/a?consistent")
     assert base64.b64decode(first["Value"]) == b"one"
     assert first["Flags"] == 42
-    assert client.ask("GET", "/v1/kv/k/b?raw")[2] == b"\x00\xff"
+    assert client.request("GET", "/v1/kv/k/b?raw")[2] == b"\x00\xff"
     assert [e["Key"] for e in pair.same("/v1/kv/k?recurse")] == ["k/a", "k/b", "k/sub/c"]
     assert pair.same("/v1/kv/k/?keys&separator=/") == ["k/a", "k/b", "k/sub/"]
     assert client.put("/v1/kv/k/a?cas=0", b"x") is False
     assert client.put(f"/v1/kv/k/a?cas={first['ModifyIndex']}", b"two") is True
-    assert pair.server.ask("GET", "/v1/kv/k/a?raw")[2] == b"two"
-    assert client.ask("DELETE", "/v1/kv/k/a?cas=1")[2].strip() == b"false"
-    assert client.ask("DELETE", "/v1/kv/k?recurse")[2].strip() == b"true"
-    assert [agent.ask("GET", "/v1/kv/k?recurse")[0] for agent in pair.both] == [404, 404]
+    assert pair.server.request("GET", "/v1/kv/k/a?raw")[2] == b"two"
+    assert client.request("DELETE", "/v1/kv/k/a?cas=1")[2].strip() == b"false"
+    assert client.request("DELETE", "/v1/kv/k?recurse")[2].strip() == b"true"
+    assert [agent.request("GET", "/v1/kv/k?recurse")[0] for agent in pair.both] == [404, 404]
 
 
 def test_transactions_through_a_real_agent(pair: Pair) -> None:
@@ -145,7 +145,9 @@ def test_transactions_through_a_real_agent(pair: Pair) -> None:
     done = real.put("/v1/txn", [write, read])
     assert [r["KV"]["Key"] for r in done["Results"]] == ["txn/a", "txn/a"]
     assert real.put("/v1/txn", [read])["Results"][0]["KV"]["Value"] == "b25l"
-    status, _, body = real.ask("PUT", "/v1/txn", [{"KV": {"Verb": "cas", "Key": "txn/a"}}, write])
+    status, _, body = real.request(
+        "PUT", "/v1/txn", [{"KV": {"Verb": "cas", "Key": "txn/a"}}, write]
+    )
     assert (status, json.loads(body)["Errors"][0]["OpIndex"]) == (409, 0)
     assert pair.same("/v1/kv/txn/?keys") == ["txn/a"]
 
@@ -157,7 +159,7 @@ def test_a_blocking_query_wakes(pair: Pair, asked: int) -> None:
     assert writer.put(f"/v1/kv/{key}", b"before")
     index = reader.index(f"/v1/kv/{key}")
     with ThreadPoolExecutor(1) as beside:
-        waiting = beside.submit(reader.ask, "GET", f"/v1/kv/{key}?raw&index={index}&wait=10m")
+        waiting = beside.submit(reader.request, "GET", f"/v1/kv/{key}?raw&index={index}&wait=10m")
         time.sleep(0.3)  # the query should be waiting by then; were it not, the test proves less
         assert not waiting.done()
         assert writer.put(f"/v1/kv/{key}", b"after")
@@ -233,7 +235,7 @@ def test_the_catalog_is_corrected(pair: Pair) -> None:
     assert server.put("/v1/catalog/register", body) is True
     # A server that comes anew makes clients compare everything.
     server.stop()
-    until(lambda: client.ask("GET", "/v1/kv/x")[0] == 500 or client.members()["srv"] == 4)
+    until(lambda: client.request("GET", "/v1/kv/x")[0] == 500 or client.members()["srv"] == 4)
     server.start()
     ready(server)
     until(lambda: server.members() == {"srv": 1, "cli": 1})

@@ -78,8 +78,8 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
 
 def test_all_bytes_arrive_also_after_the_caller_has_closed_its_side(mesh: Mesh) -> None:
     connection, data = mesh.machine.connected(mesh.web_to_db), os.urandom(20_000_000)
-    with ThreadPoolExecutor() as pool, connection.makefile("rb") as answers:
-        received = pool.submit(answers.read)
+    with ThreadPoolExecutor() as pool, connection.makefile("rb") as responses:
+        received = pool.submit(responses.read)
         connection.sendall(data)
         connection.shutdown(socket.SHUT_WR)
         assert received.result() == data + b"bye"
@@ -119,7 +119,7 @@ def test_the_proxy_of_consul_calls_and_is_called_and_a_wildcard_has_exceptions(m
 
 
 def test_an_upstream_may_be_a_prepared_query(mesh: Mesh) -> None:
-    mesh.machine.agent.ask("POST", "/v1/query", {"Name": "near", "Service": {"Service": "db"}})
+    mesh.machine.agent.request("POST", "/v1/query", {"Name": "near", "Service": {"Service": "db"}})
     mesh.machine.connected(mesh.web_to("near", DestinationType="prepared_query"))
 
 

@@ -34,7 +34,7 @@ class Site(http.server.BaseHTTPRequestHandler):
 
     protocol_version = "HTTP/1.1"
 
-    def _answer(self) -> None:
+    def _respond(self) -> None:
         size = int(self.headers.get("Content-Length") or 0)
         body = self.rfile.read(size).decode()
         shown = {n: self.headers.get_all(n) for n in ("User-Agent", "Accept", "X-Mine", "Host")}
@@ -48,7 +48,7 @@ class Site(http.server.BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(b"" if self.command == "HEAD" else data)
 
-    do_GET = do_PUT = do_HEAD = _answer
+    do_GET = do_PUT = do_HEAD = _respond
 
     def log_request(self, *_args: Any) -> None:  # type: ignore[explicit-override]
         return
@@ -203,13 +203,15 @@ REFUSED: tuple[dict[str, Any], ...] = (
 
 @pytest.mark.parametrize("definition", REFUSED, ids=str)
 def test_same_refusals(agents: Two, definition: dict[str, Any]) -> None:
-    ours, theirs = (agent.ask("PUT", "/v1/agent/check/register", definition) for agent in agents)
+    ours, theirs = (
+        agent.request("PUT", "/v1/agent/check/register", definition) for agent in agents
+    )
     assert (ours[0], ours[2]) == (theirs[0], theirs[2])
 
 
 def test_scripts_need_permission(tmp_path: Path) -> None:
     agents = Agents(tmp_path)
-    answers = []
+    responses = []
     try:
         for name, command in (("ours", OURS), ("theirs", THEIRS)):
             agent = agents.make(command, name, node_name="vm")
@@ -219,13 +221,13 @@ def test_scripts_need_permission(tmp_path: Path) -> None:
             until(partial(agent.get, "/v1/agent/self"))
             check = {"Name": "s", **_script("pass")}
             service = {"Name": "w", "Check": _script("pass")}
-            answers.append(
+            responses.append(
                 [
-                    agent.ask("PUT", f"/v1/agent/{what}/register", body)[::2]
+                    agent.request("PUT", f"/v1/agent/{what}/register", body)[::2]
                     for what, body in (("check", check), ("service", service))
                 ]
             )
-        assert answers[0] == answers[1]
-        assert answers[0][0][0] == 500
+        assert responses[0] == responses[1]
+        assert responses[0][0][0] == 500
     finally:
         agents.close()

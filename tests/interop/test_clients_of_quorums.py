@@ -44,7 +44,7 @@ TARGETS = (
 
 
 @dataclass
-class Estate:
+class Deployment:
     """Three servers of one kind, a client agent of each."""
 
     cluster: Cluster
@@ -57,12 +57,12 @@ class Estate:
 
 
 @pytest.fixture(scope="module", params=["ooo", "ttt"])
-def estate(
+def deployment(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Estate]:
-    agents = Agents(tmp_path_factory.mktemp("estate"))
+) -> Iterator[Deployment]:
+    agents = Agents(tmp_path_factory.mktemp("deployment"))
     try:
-        cluster = Cluster(agents, request.param, patience=3)
+        cluster = Cluster(agents, request.param, raft_multiplier=3)
         cluster.settled()
         clients = [
             agents.client(
@@ -73,17 +73,17 @@ def estate(
         for client in clients:
             ready(client)
             until(partial(client.get, "/v1/health/service/consul?passing"))
-        yield Estate(cluster, *clients)
+        yield Deployment(cluster, *clients)
     finally:
         agents.close()
 
 
-def test_registrations_look_alike(estate: Estate) -> None:
-    for client in estate.clients:
+def test_registrations_look_alike(deployment: Deployment) -> None:
+    for client in deployment.clients:
         client.put("/v1/agent/service/register", WEB)
         client.put("/v1/agent/check/register", {"Name": "disk", "TTL": "10m", "Status": "warning"})
         client.put("/v1/agent/check/pass/web-ttl?note=fine")
-    server = estate.cluster.servers[1]
+    server = deployment.cluster.servers[1]
 
     def settled() -> list[Any]:
         found: list[Any] = server.get("/v1/health/service/web?stale")
@@ -98,7 +98,7 @@ def test_registrations_look_alike(estate: Estate) -> None:
     first, second = _nameless(first), _nameless(second)
     assert first["Checks"] == second["Checks"]
     assert first == second
-    nodes = [server.get(f"/v1/catalog/node/{c.name}")["Node"] for c in estate.clients]
+    nodes = [server.get(f"/v1/catalog/node/{c.name}")["Node"] for c in deployment.clients]
     assert _nameless(nodes[0]) == _nameless(nodes[1])
 
 
@@ -119,13 +119,13 @@ def _nameless(value: Any) -> Any:
     return value
 
 
-def test_clients_answer_as_servers_do(estate: Estate) -> None:
-    leader = estate.cluster.leader()
+def test_clients_answer_as_servers_do(deployment: Deployment) -> None:
+    leader = deployment.cluster.leader()
 
     def same(target: str) -> bool:
-        answers = [agent.ask("GET", target)[::2] for agent in (*estate.clients, leader)]
-        assert answers[0][0] == answers[1][0] == answers[2][0], (target, answers)
-        bodies = [_sorted(body) for _, body in answers]
+        responses = [agent.request("GET", target)[::2] for agent in (*deployment.clients, leader)]
+        assert responses[0][0] == responses[1][0] == responses[2][0], (target, responses)
+        bodies = [_sorted(body) for _, body in responses]
         assert bodies[0] == bodies[1] == bodies[2], target
         return True
 
@@ -153,38 +153,38 @@ class Load:
     done: int = 0
 
     def write(self, number: int) -> None:
-        if self._ask("write", "PUT", f"/v1/kv/{self.client.name}/{number}", b"x"):
+        if self._request("write", "PUT", f"/v1/kv/{self.client.name}/{number}", b"x"):
             self.written.add(number)
 
     def read(self, number: int) -> None:
         key = f"/v1/kv/{self.client.name}/{number}"
-        self._ask("read", "GET", key)
-        self._ask("read", "GET", f"{key}?stale")
-        self._ask("read", "GET", f"{key}?consistent")
+        self._request("read", "GET", key)
+        self._request("read", "GET", f"{key}?stale")
+        self._request("read", "GET", f"{key}?consistent")
 
     def block(self, _number: int) -> None:
-        found = self._ask("read", "GET", "/v1/catalog/services")
-        self._ask("read", "GET", f"/v1/catalog/services?index={found}&wait=1s")
+        found = self._request("read", "GET", "/v1/catalog/services")
+        self._request("read", "GET", f"/v1/catalog/services?index={found}&wait=1s")
 
-    def _ask(self, kind: str, method: str, target: str, body: bytes | None = None) -> str:
+    def _request(self, kind: str, method: str, target: str, body: bytes | None = None) -> str:
         started = time.monotonic()
         try:
-            status, head, answer = self.client.ask(method, target, body, timeout=60)
+            status, head, response = self.client.request(method, target, body, timeout=60)
         except (OSError, http.client.HTTPException) as error:
             self.failed[kind].append(f"{target}: {error!r}")
             return ""
         finally:
             self.slowest_s = max(self.slowest_s, time.monotonic() - started)
         if status not in {200, 404}:
-            self.failed[kind].append(f"{target}: {status} {answer.decode()}")
+            self.failed[kind].append(f"{target}: {status} {response.decode()}")
             return ""
         self.done += 1
         return head.get("X-Consul-Index", "1")
 
 
 @contextmanager
-def under_load(estate: Estate) -> Iterator[tuple[Load, Load]]:
-    loads = Load(estate.mine), Load(estate.real)
+def under_load(deployment: Deployment) -> Iterator[tuple[Load, Load]]:
+    loads = Load(deployment.mine), Load(deployment.real)
     end = threading.Event()
 
     def repeat(work: Any) -> None:
@@ -208,10 +208,10 @@ def under_load(estate: Estate) -> Iterator[tuple[Load, Load]]:
             thread.join()
 
 
-def test_servers_come_and_go(estate: Estate) -> None:
-    cluster = estate.cluster
+def test_servers_come_and_go(deployment: Deployment) -> None:
+    cluster = deployment.cluster
     first_term = term_of(cluster.leader())
-    with under_load(estate) as (mine, real):
+    with under_load(deployment) as (mine, real):
         for number in (signal.SIGKILL, signal.SIGTERM):
             victim = cluster.leader()
             victim.stop(number)

@@ -218,7 +218,7 @@ def _send(leader: AgentProcess, rng: random.Random, sample: Sample, body: Any) -
         method, target, *part = sample.http.split()
         text = json.dumps(_as_in_http(value_at(body, tuple(part))), ensure_ascii=False)
         try:
-            return leader.ask(method, target, text.encode(errors="surrogateescape"))[2]
+            return leader.request(method, target, text.encode(errors="surrogateescape"))[2]
         except http.client.RemoteDisconnected:
             if leader.ours:
                 raise
@@ -280,7 +280,7 @@ def _rounds(leader: AgentProcess, base: bytes, seeds: Iterator[random.Random]) -
     start = _with_rows(leader, base)
     for number, rng in enumerate(seeds):
         if number % 5 == 0:
-            until(lambda: leader.ask("PUT", "/v1/snapshot", start)[0] == 200)
+            until(lambda: leader.request("PUT", "/v1/snapshot", start)[0] == 200)
         for fields in rng.choices(rng.sample(_REQUESTS, 10) + _REQUESTS[:2], k=ROUND):
             sample, body = fields[0].sample, mutated(rng, fields, _SETUP_INDEXES)
             if leader.ours or not _harms_consul_itself(body):
@@ -291,8 +291,8 @@ def _rounds(leader: AgentProcess, base: bytes, seeds: Iterator[random.Random]) -
 
 def _assert_readable(ours: AgentProcess, theirs: AgentProcess) -> None:
     for target in (f"/v1/{path}?stale" for path in _READS):
-        status, _, response = ours.ask("GET", target)
-        assert status == 200 or theirs.ask("GET", target)[0] != 200, (target, response)
+        status, _, response = ours.request("GET", target)
+        assert status == 200 or theirs.request("GET", target)[0] != 200, (target, response)
 
 
 def _with_rows(server: AgentProcess, base: bytes) -> bytes:

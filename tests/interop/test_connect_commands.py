@@ -78,8 +78,8 @@ def machine(agent: AgentProcess, monkeypatch: pytest.MonkeyPatch) -> Iterator[Ma
 def get(machine: Machine, port: int, path: str) -> tuple[int, str]:
     with closing(http.client.HTTPConnection(machine.host, port, timeout=60)) as connection:
         connection.request("GET", path, headers={"x-client-trace-id": "test"})
-        answer = connection.getresponse()
-        return answer.status, answer.read().decode()
+        response = connection.getresponse()
+        return response.status, response.read().decode()
 
 
 def test_statistics_and_traces_come_out_as_with_consul(machine: Machine) -> None:

@@ -100,7 +100,7 @@ def test_our_command_line_reads_and_removes_names_with_two_slashes(
     assert agent.get("/v1/kv/a/?keys") == ["a//b"]
     assert agent.cli(OURS, "kv", "get", "a//b") == (0, "value\n", "")
     assert agent.cli(OURS, "kv", "delete", "a//b")[0] == 0
-    assert agent.ask("GET", "/v1/kv/a/?keys")[0] == 404
+    assert agent.request("GET", "/v1/kv/a/?keys")[0] == 404
     assert agent.cli(OURS, "services", "register", "-name=web", "-id=a//b")[0] == 0
     assert "a//b" in agent.get("/v1/agent/services")
     assert agent.cli(OURS, "services", "deregister", "-id=a//b")[0] == 0

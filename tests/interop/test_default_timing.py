@@ -11,16 +11,16 @@ from pathlib import Path
 from agent_support import OURS, AgentProcess, Agents, until
 
 TOKEN = "7d1a7f30-0000-4000-8000-c0ffee000001"
-ANSWERS = 40
+SAMPLES = 40
 HEALTHY_MIN = 30
 """Heartbeats may be late now and then, and often for as long as a machine is busy."""
 
 
-def _healthy_answers(server: AgentProcess) -> int:
-    """Of `ANSWERS` within several seconds."""
+def _healthy_samples(server: AgentProcess) -> int:
+    """Of `SAMPLES` within several seconds."""
     healthy = 0
-    for _ in range(ANSWERS):
-        healthy += server.ask("GET", "/v1/operator/autopilot/health")[0] == 200
+    for _ in range(SAMPLES):
+        healthy += server.request("GET", "/v1/operator/autopilot/health")[0] == 200
         time.sleep(0.1)
     return healthy
 
@@ -38,7 +38,7 @@ def test_an_idle_datacenter_is_healthy_and_a_fourth_server_gets_its_vote(tmp_pat
         for name in ("s2", "s3"):
             agents.server(OURS, name, retry_join=[first.address], **settings)
         until(lambda: first.get("/v1/operator/autopilot/health")["Healthy"])
-        until(lambda: _healthy_answers(first) >= HEALTHY_MIN)
+        until(lambda: _healthy_samples(first) >= HEALTHY_MIN)
 
         agents.server(OURS, "s4", retry_join=[first.address], **settings)
 

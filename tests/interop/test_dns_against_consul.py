@@ -12,7 +12,7 @@ import dnslib
 import pytest
 from agent_support import OURS, THEIRS, Agents, needs_consul, synced
 from dns_questions import DRAWN, EXACT, RAW, catalog
-from dns_support import Ask, counted, exchange, plain, recursor
+from dns_support import DnsQuery, counted, exchange, plain, recursor
 from query_requests import ASKED, BAD, BAD_TEMPLATES, BY_DNS, GOOD
 
 pytestmark = needs_consul
@@ -60,30 +60,30 @@ def _started(agents: Agents, where: str) -> list[Any]:
 
 def test_answers_are_those_of_consul(pair: list[Any]) -> None:
     different = []
-    for ask in EXACT:
+    for query in EXACT:
         ours, theirs = (
-            plain(exchange(agent.address, ask.packed(), tcp=ask.tcp), agent.address)
+            plain(exchange(agent.address, query.packed(), tcp=query.tcp), agent.address)
             for agent in pair
         )
-        if ask.name in ABOVE and ask.kind not in {"SOA", "NS", "AXFR"}:
-            assert (ours.pop("rcode"), theirs.pop("rcode")) == (NOERROR, NXDOMAIN), ask
+        if query.name in ABOVE and query.kind not in {"SOA", "NS", "AXFR"}:
+            assert (ours.pop("rcode"), theirs.pop("rcode")) == (NOERROR, NXDOMAIN), query
         if ours != theirs:
             keys = [key for key in ours if ours[key] != theirs[key]]
-            different.append((ask, {k: (ours[k], theirs[k]) for k in keys}))
+            different.append((query, {k: (ours[k], theirs[k]) for k in keys}))
     assert not different, "\n".join(map(str, different))
     assert len(EXACT) > 150
 
 
 def test_random_answers_are_truncated_as_in_consul(pair: list[Any]) -> None:
     different = []
-    for ask in DRAWN:
+    for query in DRAWN:
         # Names differ in length, and so does what fits: the fewest and the most of a few draws
         ours, theirs = (
-            [counted(exchange(agent.address, ask.packed(), tcp=ask.tcp)) for _ in range(32)]
+            [counted(exchange(agent.address, query.packed(), tcp=query.tcp)) for _ in range(32)]
             for agent in pair
         )
         if not any(one in theirs for one in ours):
-            different.append((ask, ours[0], theirs[0]))
+            different.append((query, ours[0], theirs[0]))
     assert not different, "\n".join(map(str, different))
 
 
@@ -120,7 +120,10 @@ def test_what_differs_on_purpose(pair: list[Any]) -> None:
     try:
         for agent, row in itertools.product(pair, rows):
             assert agent.put("/v1/catalog/register", row) is True
-        text, service = Ask("wordy.node.consul", "TXT").packed(), Ask("oddly.service.consul", "SRV")
+        text, service = (
+            DnsQuery("wordy.node.consul", "TXT").packed(),
+            DnsQuery("oddly.service.consul", "SRV"),
+        )
         (answer,) = dnslib.DNSRecord.parse(exchange(ours, text)).rr
         assert [len(part) for part in answer.rdata.data] == [255, 47]
         assert len(dnslib.DNSRecord.parse(exchange(ours, service.packed())).rr) == 1
@@ -139,12 +142,12 @@ def test_what_differs_on_purpose(pair: list[Any]) -> None:
 def test_prepared_queries_are_those_of_consul(pair: list[Any]) -> None:
     different = []
     for body in (*GOOD, *BAD):
-        asked = [agent.ask("POST", "/v1/query", body) for agent in pair]
+        asked = [agent.request("POST", "/v1/query", body) for agent in pair]
         if _seen(asked[0]) != _seen(asked[1]):
             different.append((body, *map(_seen, asked)))
     assert not different, "\n".join(map(str, different))
     for body in BAD_TEMPLATES:
-        asked = [agent.ask("POST", "/v1/query", body) for agent in pair]
+        asked = [agent.request("POST", "/v1/query", body) for agent in pair]
         assert [status for status, _, _ in asked] == [500, 500], (body, asked)
         assert all(b"failed compiling template" in text for _, _, text in asked), asked
     names = [{q["Name"]: q["ID"] for q in agent.get("/v1/query")} for agent in pair]
@@ -156,25 +159,25 @@ def test_prepared_queries_are_those_of_consul(pair: list[Any]) -> None:
         for suffix in ("", "/execute", "/explain")
     ]
     for paths in targets:
-        asked = [agent.ask("GET", path) for agent, path in zip(pair, paths, strict=True)]
+        asked = [agent.request("GET", path) for agent, path in zip(pair, paths, strict=True)]
         if _seen(asked[0]) != _seen(asked[1]):
             different.append((paths[0], *map(_seen, asked)))
     for method, path in (("POST", "/v1/query/x"), ("PUT", "/v1/query"), ("DELETE", "/v1/query/x"),
                          ("PUT", "/v1/query/web/execute"), ("OPTIONS", "/v1/query/web"),
                          ("PUT", "/v1/query/"), ("DELETE", "/v1/query/")):  # fmt: skip
-        asked = [agent.ask(method, path) for agent in pair]
+        asked = [agent.request(method, path) for agent in pair]
         if _seen(asked[0]) != _seen(asked[1]):
             different.append((method, path, *map(_seen, asked)))
     assert not different, "\n".join(map(str, different))
     for name, kind in itertools.product(BY_DNS, ("A", "SRV", "ANY", "AAAA")):
-        ask = Ask(f"{name}.query.consul", kind, False, 1400)
-        ours, theirs = (plain(exchange(a.address, ask.packed()), a.address) for a in pair)
+        query = DnsQuery(f"{name}.query.consul", kind, False, 1400)
+        ours, theirs = (plain(exchange(a.address, query.packed()), a.address) for a in pair)
         if ours != theirs:
-            different.append((ask, ours, theirs))
+            different.append((query, ours, theirs))
     assert not different, "\n".join(map(str, different))
     for agent, ids in zip(pair, names, strict=True):
         agent.put(f"/v1/query/{ids['web']}", {"Name": "web2", "Service": {"Service": "db"}})
-        assert agent.ask("DELETE", f"/v1/query/{ids['passing']}")[0] == 200
+        assert agent.request("DELETE", f"/v1/query/{ids['passing']}")[0] == 200
         assert agent.get("/v1/query/web2/explain")["Query"]["Service"]["Service"] == "db"
         assert agent.get("/v1/query/passing/explain")["Query"]["Name"] == ""
 
@@ -182,11 +185,13 @@ def test_prepared_queries_are_those_of_consul(pair: list[Any]) -> None:
 def test_a_query_goes_with_its_session(pair: list[Any]) -> None:
     for agent in pair:
         session = agent.put("/v1/session/create", {})["ID"]
-        query = agent.ask("POST", "/v1/query", {"Session": session, "Service": {"Service": "web"}})
+        query = agent.request(
+            "POST", "/v1/query", {"Session": session, "Service": {"Service": "web"}}
+        )
         query_id = json.loads(query[2])["ID"]
         assert agent.get(f"/v1/query/{query_id}")[0]["Session"] == session
         agent.put(f"/v1/session/destroy/{session}")
-        assert agent.ask("GET", f"/v1/query/{query_id}")[0] == 404
+        assert agent.request("GET", f"/v1/query/{query_id}")[0] == 404
 
 
 def _seen(answer: tuple[int, dict[str, str], bytes]) -> Any:
@@ -212,7 +217,7 @@ def _without_ids(one: dict[str, Any]) -> None:
 
 def _reload(agent: Any, config: dict[str, Any]) -> None:
     (agent.path / "agent.json").write_text(json.dumps(config))
-    assert agent.ask("PUT", "/v1/agent/reload")[0] == 200
+    assert agent.request("PUT", "/v1/agent/reload")[0] == 200
 
 
 def test_settings_that_a_reload_changes(pair: list[Any]) -> None:
@@ -229,7 +234,7 @@ def test_settings_that_a_reload_changes(pair: list[Any]) -> None:
         "soa": {"expire": 5},
     }
     query = {"Name": "reloaded", "Service": {"Service": "web"}}
-    ids = [json.loads(agent.ask("POST", "/v1/query", query)[2])["ID"] for agent in pair]
+    ids = [json.loads(agent.request("POST", "/v1/query", query)[2])["ID"] for agent in pair]
     for agent in pair:
         _reload(agent, {**agent.config, "dns_config": settings, "recursors": []})
     try:
@@ -237,7 +242,7 @@ def test_settings_that_a_reload_changes(pair: list[Any]) -> None:
     finally:
         for agent, query_id in zip(pair, ids, strict=True):
             _reload(agent, agent.config)
-            agent.ask("DELETE", f"/v1/query/{query_id}")
+            agent.request("DELETE", f"/v1/query/{query_id}")
     assert not different, "\n".join(map(str, different))
 
 
@@ -249,14 +254,14 @@ def _compared_after_reload(pair: list[Any]) -> list[Any]:
     for name, kind, edns in itertools.product(names, ("A", "SRV", "TXT", "SOA"), (0, 1400)):
         if (name, kind) == ("reloaded.query.consul", "TXT"):
             continue  # two of three addresses of both kinds, drawn by lot
-        ask = Ask(name, kind, False, edns)
-        data = [exchange(agent.address, ask.packed()) for agent in pair]
+        query = DnsQuery(name, kind, False, edns)
+        data = [exchange(agent.address, query.packed()) for agent in pair]
         ours, theirs = (plain(one, a.address) for one, a in zip(data, pair, strict=True))
         if ours != theirs or (kind == "A" and len(data[0]) != len(data[1])):
-            different.append((ask, ours, theirs))
+            different.append((query, ours, theirs))
     for kind, tcp in itertools.product(("A", "SRV"), (False, True)):
-        ask = Ask("many.service.consul", kind, tcp)
-        ours, theirs = (counted(exchange(a.address, ask.packed(), tcp=tcp)) for a in pair)
+        query = DnsQuery("many.service.consul", kind, tcp)
+        ours, theirs = (counted(exchange(a.address, query.packed(), tcp=tcp)) for a in pair)
         if ours != theirs:
-            different.append((ask, ours, theirs))
+            different.append((query, ours, theirs))
     return different

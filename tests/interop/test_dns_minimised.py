@@ -11,7 +11,7 @@ from pathlib import Path
 import dnslib
 import pytest
 from agent_support import OURS, Agents, ready
-from dns_support import Ask, exchange
+from dns_support import DnsQuery, exchange
 
 from proconsul.testing import peers
 
@@ -61,7 +61,7 @@ def resolver(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
                     "Service": {"Service": service, "Tags": tags, "Port": 80},
                 },
             )  # fmt: skip
-        agent.ask("POST", "/v1/query", {"Name": "near.me", "Service": {"Service": "web"}})
+        agent.request("POST", "/v1/query", {"Name": "near.me", "Service": {"Service": "web"}})
         settings = path / "unbound.conf"
         settings.write_text(SETTINGS.format(address=agent.address, directory=path))
         with (path / "unbound.log").open("wb") as log:
@@ -79,7 +79,7 @@ def _wait_for(address: str, log: Path) -> None:
     until_s = time.monotonic() + START_S
     while time.monotonic() < until_s:
         try:
-            exchange(address, Ask("localhost").packed(), port=5353, timeout_s=0.5)
+            exchange(address, DnsQuery("localhost").packed(), port=5353, timeout_s=0.5)
         except OSError:
             time.sleep(0.05)
         else:
@@ -96,12 +96,12 @@ def _wait_for(address: str, log: Path) -> None:
     ],
 )  # fmt: skip
 def test_names_are_found_label_by_label(resolver: str, name: str) -> None:
-    answer = dnslib.DNSRecord.parse(exchange(resolver, Ask(name).packed(), port=5353))
+    answer = dnslib.DNSRecord.parse(exchange(resolver, DnsQuery(name).packed(), port=5353))
     assert answer.header.rcode == 0, json.dumps(str(answer))
     assert len(answer.rr) == 1
 
 
 def test_names_that_do_not_exist_do_not(resolver: str) -> None:
     for name in ("no.web.service.consul", "no.node.consul", "no.query.consul"):
-        answer = dnslib.DNSRecord.parse(exchange(resolver, Ask(name).packed(), port=5353))
+        answer = dnslib.DNSRecord.parse(exchange(resolver, DnsQuery(name).packed(), port=5353))
         assert answer.header.rcode == 3, name

@@ -45,7 +45,7 @@ async def backend(name: str) -> AsyncIterator[Endpoint]:
         yield Endpoint(*server.sockets[0].getsockname())
 
 
-async def answer(address: tuple[str, int], context: ssl.SSLContext) -> tuple[str, str]:
+async def identify(address: tuple[str, int], context: ssl.SSLContext) -> tuple[str, str]:
     """Returns the identity in the certificate at `address`, and the name of the application behind it."""
     async with asyncio.timeout(60):
         reader, writer = await asyncio.open_connection(
@@ -73,12 +73,12 @@ def test_requests_succeed_while_everything_behind_the_listener_is_replaced(
     old, new = (authority.issue(name, [name, "web.example"]) for name in ("old", "new"))
     context = ssl.create_default_context(cafile=authority.ca_file)
     address = ("127.0.0.1", free_port("127.0.0.1"))
-    answers: list[tuple[str, str]] = []
+    responses: list[tuple[str, str]] = []
     enough = asyncio.Event()
 
-    async def ask_again_and_again() -> None:
+    async def request_repeatedly() -> None:
         while not enough.is_set():
-            answers.append(await answer(address, context))
+            responses.append(await identify(address, context))
 
     async def scenario() -> None:
         source = HandSource()
@@ -90,8 +90,8 @@ def test_requests_succeed_while_everything_behind_the_listener_is_replaced(
         ):
             source.set("web", https_proxy(address, "a", a, old))
             await accepting(address)
-            asking = asyncio.ensure_future(ask_again_and_again())
-            await eventually(lambda: ("old", "a") in answers, "an answer")
+            asking = asyncio.ensure_future(request_repeatedly())
+            await eventually(lambda: ("old", "a") in responses, "an answer")
             start = sent(caplog.records)
             assert start[:3] == [
                 ("Cluster", 1, 0),
@@ -102,7 +102,7 @@ def test_requests_succeed_while_everything_behind_the_listener_is_replaced(
 
             caplog.clear()
             source.set("web", https_proxy(address, "b", b, new))
-            await eventually(lambda: ("new", "b") in answers, "an answer of the other backend")
+            await eventually(lambda: ("new", "b") in responses, "an answer of the other backend")
             await eventually(lambda: ("Cluster", 0, 1) in sent(caplog.records), "the removal")
             assert sent(caplog.records) == [
                 ("Cluster", 1, 0),
@@ -111,9 +111,9 @@ def test_requests_succeed_while_everything_behind_the_listener_is_replaced(
                 ("RouteConfiguration", 1, 0),
                 ("Cluster", 0, 1),
             ]
-            count = len(answers)
-            await eventually(lambda: len(answers) > count + 20, "answers after the removal")
-            assert answers[-1] == ("new", "b")
+            count = len(responses)
+            await eventually(lambda: len(responses) > count + 20, "answers after the removal")
+            assert responses[-1] == ("new", "b")
             enough.set()
             await asking
 

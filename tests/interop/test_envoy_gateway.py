@@ -153,7 +153,7 @@ def test_traffic_by_every_name_and_refusal_of_others(tmp_path: Path) -> None:
                 f"web.default.dc2.internal.{TRUST}",
             ):
                 client = await w.dial(name)
-                assert await client.ask("hello") == "alpha:hello"
+                assert await client.request("hello") == "alpha:hello"
                 await client.close()
             print(f"Envoy resident: {w.envoys['dc1'].resident_kib() / 1024:.0f} MiB")
             # Names of clusters that exist, but are nobody's to name; and a name of nothing.
@@ -179,13 +179,13 @@ def test_flowing_connection_survives_changes_and_restart_of_the_control_plane(
             w.set(w.dc1(datacenters=(w.remote(), more)))
             envoy = w.envoys["dc1"]
             await listed(envoy, "server.dc3.consul", True)
-            assert await client.ask("1") == "alpha:1"
+            assert await client.request("1") == "alpha:1"
 
             # dc2 gets a second gateway, in front of the first: endpoints alone change.
             second = Endpoint("127.0.22.9", w.gateways["dc2"][1])
             w.set(w.dc1(datacenters=(w.remote(*w.remote().gateways, second), more)))
             await shown(envoy, "/clusters", "127.0.22.9:", True)
-            assert await client.ask("2") == "alpha:2"
+            assert await client.request("2") == "alpha:2"
 
             # A mere reordering is no change.
             pushes = w.plane.pushes
@@ -196,20 +196,20 @@ def test_flowing_connection_survives_changes_and_restart_of_the_control_plane(
             # dc3 goes: chain first, then its clusters.
             w.set(w.dc1())
             await listed(envoy, "server.dc3.consul", False)
-            assert await client.ask("3") == "alpha:3"
+            assert await client.request("3") == "alpha:3"
 
             # The agent restarts: Envoys come back with what they have and need nothing.
             port = w.plane.ports[0]
             await w.plane.stop()
-            assert await client.ask("4") == "alpha:4"
+            assert await client.request("4") == "alpha:4"
             w.plane = await control_plane(w.source, port)
             await eventually(lambda: w.plane.streams == 2, "both Envoys are back")
             await asyncio.sleep(0.2)
             assert w.plane.pushes == 0
-            assert await client.ask("5") == "alpha:5"
+            assert await client.request("5") == "alpha:5"
             w.set(w.dc1(datacenters=(w.remote(), more)))
             await listed(envoy, "server.dc3.consul", True)
-            assert await client.ask("6") == "alpha:6"
+            assert await client.request("6") == "alpha:6"
             stats = await stats_of(envoy, "listener_manager")
             assert stats["listener_in_place_updated"] == stats["listener_modified"] == 3
             assert stats["lds.update_rejected"] == stats["total_listeners_draining"] == 0
@@ -241,9 +241,9 @@ def test_refused_configuration_is_logged_once_and_changes_nothing(
                 await asyncio.sleep(0.2)
             assert w.plane.refusals == 1
             assert sum("refused" in record.message for record in caplog.records) == 1
-            assert await client.ask("still") == "alpha:still"
+            assert await client.request("still") == "alpha:still"
             again = await w.dial("server.dc2.consul")
-            assert await again.ask("here") == "alpha:here"
+            assert await again.request("here") == "alpha:here"
             w.set(w.dc1(services=(LocalService("x", (Endpoint("127.0.21.9", 1),)),)))
             envoy = w.envoys["dc1"]
             await listed(envoy, "x.default.dc1", True)
@@ -271,7 +271,7 @@ def test_heals_with_two_dead_gateways_of_three(tmp_path: Path) -> None:
                 w.set(w.dc1(datacenters=(w.remote(alive, dead, silent),)))
                 for number in range(6):
                     client = await w.dial("server.dc2.consul")
-                    assert await client.ask(str(number)) == f"alpha:{number}"
+                    assert await client.request(str(number)) == f"alpha:{number}"
                     await client.close()
 
     uvloop.run(scenario())
@@ -291,7 +291,7 @@ def test_only_gateway_back_from_the_dead_is_used_although_reported_critical(tmp_
             revived = TlsEcho("revived", w.server.server_context, context)
             await revived.start("127.0.22.5", port)
             client = await w.dial("server.dc2.consul")
-            assert await client.ask("hi") == "revived:hi"
+            assert await client.request("hi") == "revived:hi"
             await client.close()
             await revived.stop()
 

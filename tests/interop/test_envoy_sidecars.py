@@ -22,7 +22,7 @@ from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.ports import free_port
 
 pytestmark = pytest.mark.peer
-PATIENCE_S = 90.0
+WAIT_TIMEOUT_S = 90.0
 Connection = http.client.HTTPConnection
 
 
@@ -64,11 +64,11 @@ class Mesh:
 
     def api(self, method: str, path: str, body: Any = None, *, envoy: str = "") -> Any:
         port = self._admin_ports[envoy] if envoy else self._ports["http"]
-        with closing(Connection("127.0.0.1", port, timeout=PATIENCE_S)) as connection:
+        with closing(Connection("127.0.0.1", port, timeout=WAIT_TIMEOUT_S)) as connection:
             connection.request(method, path, body and json.dumps(body))
-            answer = connection.getresponse()
-            assert answer.status == 200, answer.read()
-            return json.loads(answer.read() or "null")
+            response = connection.getresponse()
+            assert response.status == 200, response.read()
+            return json.loads(response.read() or "null")
 
     def start(self, name: str, port: int = 0, **proxy: Any) -> None:
         proxy |= {"DestinationServiceName": name, "LocalServicePort": self.application_port}
@@ -97,7 +97,7 @@ class Mesh:
         """Returns a connection that has worked, and that is never opened again."""
         wait(lambda: status(port) == 200)
         connection = self._stack.enter_context(
-            closing(Connection("127.0.0.1", port, timeout=PATIENCE_S))
+            closing(Connection("127.0.0.1", port, timeout=WAIT_TIMEOUT_S))
         )
         assert status_on(connection) == 200
         connection.auto_open = 0
@@ -108,11 +108,11 @@ def status_on(connection: Connection, path: str = "/", **headers: str) -> int:
     """Returns the status of a GET, or 0 if there is no response."""
     try:
         connection.request("GET", path, headers=headers)
-        answer = connection.getresponse()
-        answer.read()
+        response = connection.getresponse()
+        response.read()
     except (OSError, http.client.HTTPException):
         return 0
-    return answer.status
+    return response.status
 
 
 def status(port: int, path: str = "/", **headers: str) -> int:
@@ -125,7 +125,7 @@ def wait(holds: Callable[[], bool]) -> None:
         if not holds():
             raise Missing("the expected answer")
 
-    until(check, f"the condition in line {holds.__code__.co_firstlineno}", PATIENCE_S)
+    until(check, f"the condition in line {holds.__code__.co_firstlineno}", WAIT_TIMEOUT_S)
 
 
 @pytest.fixture

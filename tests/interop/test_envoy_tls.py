@@ -63,5 +63,5 @@ def test_connect_envoy_finds_the_agents_tls(
         context.wrap_socket(connection, server_hostname="server.dc1.consul") as secured,
     ):
         assert secured.getpeercert()
-    about = json.loads(agent.ask("GET", "/v1/agent/self")[2])
+    about = json.loads(agent.request("GET", "/v1/agent/self")[2])
     assert about["xDS"]["Ports"] == {"Plaintext": -1, "TLS": 8502}

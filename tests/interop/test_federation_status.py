@@ -31,7 +31,7 @@ Address = tuple[str, int]
 
 
 @pytest.fixture(autouse=True)
-def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+def long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("proconsul.federation.status_probe.PROBE_S", 30.0)
 
 

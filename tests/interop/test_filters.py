@@ -167,7 +167,7 @@ def agents(
             for source, action in (("web", "allow"), ("*", "deny")):
                 intention = {"SourceName": source, "DestinationName": "db", "Action": action}
                 body = {**intention, "Description": f"d{action}", "Meta": {"a": action[:1]}}
-                assert agent.ask("POST", "/v1/connect/intentions", body)[0] == 200
+                assert agent.request("POST", "/v1/connect/intentions", body)[0] == 200
             until(partial(agent.get, "/v1/health/checks/api"))
             until(partial(_synced, agent))
         yield pair
@@ -187,8 +187,8 @@ def _is_node_id(key: str, value: Any) -> bool:
     return key == "ID" and len(value) == UUID_CHARS
 
 
-def _answer(agent: AgentProcess, path: str, expression: str) -> tuple[int, Any]:
-    status, _, body = agent.ask("GET", f"{path}?filter={urllib.parse.quote(expression)}")
+def _fetch(agent: AgentProcess, path: str, expression: str) -> tuple[int, Any]:
+    status, _, body = agent.request("GET", f"{path}?filter={urllib.parse.quote(expression)}")
     if status != 200:
         return status, body.decode()
     rows = json.loads(body)
@@ -203,7 +203,7 @@ def test_same_rows_and_errors(agents: tuple[AgentProcess, AgentProcess], path: s
     ours, theirs = agents
     wrong, kinds = [], set()
     for expression in (e for p, e in CASES if p == path):
-        one, other = _answer(ours, path, expression), _answer(theirs, path, expression)
+        one, other = _fetch(ours, path, expression), _fetch(theirs, path, expression)
         kinds.add(other[0])
         if one != other:
             wrong.append(f"{expression!r}\n  ours   {one}\n  theirs {other}")

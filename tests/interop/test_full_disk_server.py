@@ -15,7 +15,7 @@ pytestmark = [
     pytest.mark.netns,
     pytest.mark.skipif(os.geteuid() != 0, reason="mounting a file system needs root"),
 ]
-ROOM = 24 << 20
+DISK_BYTES = 24 << 20
 
 
 @pytest.fixture
@@ -23,7 +23,9 @@ def disk(tmp_path: Path) -> Iterator[Path]:
     """A file system of 24 MiB."""
     path = tmp_path / "disk"
     path.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={ROOM}", "tmpfs", str(path)], check=True)
+    subprocess.run(
+        ["mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES}", "tmpfs", str(path)], check=True
+    )
     yield path
     subprocess.run(["umount", str(path)], check=True)
 
@@ -40,7 +42,7 @@ def _fill(disk: Path, left: int = 0) -> Path:
 
 def _put(agent: AgentProcess, number: int, acknowledged: dict[str, bytes]) -> tuple[int, bytes]:
     key, value = f"key/{number}", b"%d:" % number + bytes([number % 251]) * 60_000
-    status, _, body = agent.ask("PUT", f"/v1/kv/{key}", value)
+    status, _, body = agent.request("PUT", f"/v1/kv/{key}", value)
     if status == 200:
         acknowledged[key] = value
     return status, body
@@ -48,7 +50,7 @@ def _put(agent: AgentProcess, number: int, acknowledged: dict[str, bytes]) -> tu
 
 def _holds(agent: AgentProcess, acknowledged: dict[str, bytes]) -> bool:
     for key, value in acknowledged.items():
-        status, _, body = agent.ask("GET", f"/v1/kv/{key}?raw&consistent")
+        status, _, body = agent.request("GET", f"/v1/kv/{key}?raw&consistent")
         assert (status, body) == (200, value), (key, status, body[:200])
     return True
 
@@ -70,7 +72,7 @@ def test_a_full_disk_stops_writes_alone_and_loses_nothing(disk: Path, tmp_path: 
                 assert str(disk / "data" / "raft").encode() in body, body
                 assert b"disk is full" in body, body
         assert refusals > 20
-        status, _, body = agent.ask("PUT", "/v1/agent/service/register", {"Name": "web"})
+        status, _, body = agent.request("PUT", "/v1/agent/service/register", {"Name": "web"})
         assert (status, b"nothing was changed" in body) == (500, True), body
         assert agent.get("/v1/agent/services") == {}
         assert _holds(agent, acknowledged)

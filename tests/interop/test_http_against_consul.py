@@ -33,7 +33,7 @@ from proconsul.rpc.table import Method
 from proconsul.testing.ports import free_port
 
 pytestmark = pytest.mark.peer
-Answer = tuple[int, dict[str, str], bytes]
+Reply = tuple[int, dict[str, str], bytes]
 
 # Headers that both sides must have alike; the rest (Date, ...) says nothing about the API.
 COMPARED = (
@@ -138,7 +138,7 @@ BODIES = (
 )
 
 
-def ask(base: str, method: str, target: str, body: str = "") -> Answer:
+def send(base: str, method: str, target: str, body: str = "") -> Reply:
     connection = http.client.HTTPConnection(base, timeout=60)
     try:
         connection.request(method, target, body.encode() if body else None)
@@ -209,7 +209,7 @@ class BackedAgent(FakeAgent):
         return decode(raw[at : unpacker.tell()], method.response)
 
 
-def ours(consul: Consul, method: str, target: str, body: str = "") -> Answer:
+def ours(consul: Consul, method: str, target: str, body: str = "") -> Reply:
     api = build_api(
         BackedAgent(consul.rpc_port), HttpApiConfig(datacenter="dc1", node_name="vm", dev_mode=True)
     )
@@ -217,16 +217,16 @@ def ours(consul: Consul, method: str, target: str, body: str = "") -> Answer:
     async def run() -> Response:
         request = Request(method, target.encode(), ("127.0.0.1", 1))
         request.body = body.encode()
-        answer = api(request)
-        return answer if isinstance(answer, Response) else await answer
+        response = api(request)
+        return response if isinstance(response, Response) else await response
 
-    answer = asyncio.run(run())
-    lines = [line.partition(b": ") for line in answer.head.split(b"\r\n") if line]
-    return answer.status, {k.decode(): v.decode() for k, _, v in lines}, answer.body
+    response = asyncio.run(run())
+    lines = [line.partition(b": ") for line in response.head.split(b"\r\n") if line]
+    return response.status, {k.decode(): v.decode() for k, _, v in lines}, response.body
 
 
-def comparable(answer: Answer, method: str) -> tuple[Any, ...]:
-    status, headers, body = answer
+def comparable(response: Reply, method: str) -> tuple[Any, ...]:
+    status, headers, body = response
     shown = {name: headers[name] for name in COMPARED if name in headers}
     if method == "HEAD":
         body = b""
@@ -235,7 +235,7 @@ def comparable(answer: Answer, method: str) -> tuple[Any, ...]:
 
 @pytest.mark.parametrize("target", SAME_STATE)
 def test_reads_of_the_same_state(consul: Consul, target: str) -> None:
-    theirs = comparable(ask(consul.http, "GET", target), "GET")
+    theirs = comparable(send(consul.http, "GET", target), "GET")
     mine = comparable(ours(consul, "GET", target), "GET")
     if theirs[0] == 400 and not theirs[1].get("Vary"):
         # Go's server, not Consul, refused it: the text is its own.
@@ -250,13 +250,13 @@ def test_reads_of_the_same_state(consul: Consul, target: str) -> None:
 
 @pytest.mark.parametrize(("method", "target"), METHODS_TO_TRY)
 def test_methods_and_parameters(consul: Consul, method: str, target: str) -> None:
-    theirs = ask(consul.http, method, target)
+    theirs = send(consul.http, method, target)
     assert comparable(ours(consul, method, target), method) == comparable(theirs, method)
 
 
 @pytest.mark.parametrize(("target", "body"), BODIES)
 def test_bodies_that_are_refused(consul: Consul, target: str, body: str) -> None:
-    theirs = ask(consul.http, "PUT", target, body)
+    theirs = send(consul.http, "PUT", target, body)
     assert theirs[0] != 200
     assert comparable(ours(consul, "PUT", target, body), "PUT") == comparable(theirs, "PUT")
 
@@ -284,12 +284,12 @@ def fill(base: str) -> None:
     """Writes the state that is compared, and waits for all that the agent adds by itself."""
 
     def shows(target: str, text: bytes) -> None:
-        until(lambda: text in ask(base, "GET", target)[2])
+        until(lambda: text in send(base, "GET", target)[2])
 
     shows("/v1/health/node/vm", b"serfHealth")
     shows("/v1/catalog/node/vm", b"consul-network-segment")
     for method, target, body in SETUP:
-        assert ask(base, method, target, body)[0] == 200
+        assert send(base, method, target, body)[0] == 200
     shows("/v1/internal/federation-state/dc1", b"gw-1")
     shows("/v1/coordinate/node/vm", b"Vec")
 
@@ -321,7 +321,7 @@ def lines_of(body: bytes) -> list[str]:
 
 def assert_alike(consul: Consul, ours_url: str, method: str, target: str, body: str = "") -> None:
     """Status, compared headers but for indexes, and body but for what is volatile."""
-    theirs, mine = ask(consul.http, method, target, body), ask(ours_url, method, target, body)
+    theirs, mine = send(consul.http, method, target, body), send(ours_url, method, target, body)
     assert mine[0] == theirs[0]
     names = [name for name in COMPARED if name != "X-Consul-Index"]
     assert {n: mine[1].get(n) for n in names} == {n: theirs[1].get(n) for n in names}
@@ -377,15 +377,15 @@ def registered(consul: Consul, ours_url: str) -> Iterator[None]:
     yield
     for base in (consul.http, ours_url):
         for name in ("web-1", "gateway", "p"):
-            assert ask(base, "PUT", f"/v1/agent/service/deregister/{name}")[0] == 200
-        assert ask(base, "PUT", "/v1/agent/check/deregister/disk")[0] == 200
+            assert send(base, "PUT", f"/v1/agent/service/deregister/{name}")[0] == 200
+        assert send(base, "PUT", "/v1/agent/check/deregister/disk")[0] == 200
 
 
 @pytest.mark.parametrize("target", SAME_STATE)
 def test_a_whole_agent(consul: Consul, ours_url: str, target: str) -> None:
     if target.startswith("/v1/catalog/services"):
         # Consul collects tags in a map: their order changes from one response to the next.
-        mine, theirs = (ask(base, "GET", target) for base in (ours_url, consul.http))
+        mine, theirs = (send(base, "GET", target) for base in (ours_url, consul.http))
         assert sorted(mine[2]) == sorted(theirs[2])
         return
     assert_alike(consul, ours_url, "GET", target)

@@ -139,7 +139,7 @@ class Side:
         self.saved: dict[str, str] = {}
         self.names: dict[str, str] = {}
 
-    def ask(self, step: Step) -> tuple[int, dict[str, str], Any]:
+    def request(self, step: Step) -> tuple[int, dict[str, str], Any]:
         """Status, compared headers, and the body with everything volatile replaced."""
         target, body = self._filled(step.target), step.body
         if body is not None:
@@ -148,23 +148,23 @@ class Side:
         if token:
             target += ("&" if "?" in target else "?") + f"token={token}"
         try:
-            status, headers, answer = self.agent.ask(step.method, target, body)
+            status, headers, response = self.agent.request(step.method, target, body)
         except http.client.RemoteDisconnected:
             return BROKEN_OFF
         for name, field in (step.save or {}).items():
-            self.saved[name] = str(json.loads(answer)[field]) if status == 200 else NOBODY
+            self.saved[name] = str(json.loads(response)[field]) if status == 200 else NOBODY
         kept = {k: headers[k] for k in COMPARED if k in headers}
         kept["X-Consul-Index"] = str("X-Consul-Index" in headers)
-        return status, kept, self._normal(answer)
+        return status, kept, self._normal(response)
 
     def _filled(self, text: str) -> str:
         return re.sub(r"\{(\w+)\}", lambda m: self.saved.get(m[1], m[0]), text)
 
-    def _normal(self, answer: bytes) -> Any:
+    def _normal(self, response: bytes) -> Any:
         try:
-            return self._plain(json.loads(answer))
+            return self._plain(json.loads(response))
         except ValueError:
-            return self._text(answer.decode(errors="replace"))
+            return self._text(response.decode(errors="replace"))
 
     def _plain(self, value: Any, field: str = "") -> Any:
         if field in VOLATILE and value not in (None, ""):
@@ -189,7 +189,7 @@ class Side:
 
 def _synced(side: Side) -> bool:
     """Its leader brought the check into the catalog, the agent itself the addresses."""
-    node = str(side.ask(Step("GET", "/v1/internal/ui/node/vm")))
+    node = str(side.request(Step("GET", "/v1/internal/ui/node/vm")))
     return "serfHealth" in node and "lan_ipv4" in node
 
 
@@ -228,7 +228,7 @@ def test_both_answer_alike(sides: tuple[Side, Side], group: str) -> None:
     ours, theirs = sides
     found: list[str] = []
     for step in GROUPS[group]:
-        mine, real = ours.ask(step), theirs.ask(step)
+        mine, real = ours.request(step), theirs.request(step)
         body = (
             ""
             if step.body is None
@@ -261,26 +261,26 @@ def test_what_differs_on_purpose_still_does(sides: tuple[Side, Side]) -> None:
 def test_each_responds_as_it_is_known_to(sides: tuple[Side, Side], unlike: Any) -> None:
     (method, target, body), *expected = unlike
     target += ("&" if "?" in target else "?") + f"token={MASTER}"
-    answers = [side.agent.ask(method, target, body) for side in sides]
-    for (status, _, answer), (wanted, part) in zip(answers, expected, strict=True):
-        text = answer.decode()
+    responses = [side.agent.request(method, target, body) for side in sides]
+    for (status, _, response), (wanted, part) in zip(responses, expected, strict=True):
+        text = response.decode()
         assert status == wanted, text
         assert part in text
         assert part or not text.strip()
-    assert (answers[0][0], answers[0][2]) != (answers[1][0], answers[1][2])
+    assert (responses[0][0], responses[0][2]) != (responses[1][0], responses[1][2])
 
 
 def test_headers_and_details_that_differ(sides: tuple[Side, Side]) -> None:
     service = {"ID": "unlike", "Name": "unlike", "Port": 7}
     hashes, settings = [], []
     for side in sides:
-        ask = side.agent.ask
-        assert ask("PUT", f"/v1/agent/service/register?token={MASTER}", service)[0] == 200
-        status, headers, _ = ask("GET", f"/v1/agent/service/unlike?token={MASTER}")
+        send = side.agent.request
+        assert send("PUT", f"/v1/agent/service/register?token={MASTER}", service)[0] == 200
+        status, headers, _ = send("GET", f"/v1/agent/service/unlike?token={MASTER}")
         assert status == 200
         hashes.append(headers["X-Consul-Contenthash"])
-        assert ask("PUT", f"/v1/agent/service/deregister/unlike?token={MASTER}")[0] == 200
-        shown = json.loads(ask("GET", f"/v1/agent/self?token={MASTER}")[2])
+        assert send("PUT", f"/v1/agent/service/deregister/unlike?token={MASTER}")[0] == 200
+        shown = json.loads(send("GET", f"/v1/agent/self?token={MASTER}")[2])
         settings.append(set(shown["DebugConfig"]))
     assert len(hashes[0]) == len(hashes[1])
     assert hashes[0] != hashes[1]
@@ -290,7 +290,7 @@ def test_headers_and_details_that_differ(sides: tuple[Side, Side]) -> None:
 
 def test_what_agents_tell_of_themselves_differs(sides: tuple[Side, Side]) -> None:
     def told(side: Side, what: str) -> Any:
-        return json.loads(side.agent.ask("GET", f"/v1/agent/{what}?token={MASTER}")[2])
+        return json.loads(side.agent.request("GET", f"/v1/agent/{what}?token={MASTER}")[2])
 
     def measured(side: Side) -> set[str]:
         rows = told(side, "metrics")

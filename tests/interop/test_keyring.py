@@ -144,11 +144,11 @@ def _the_file_wins_over_the_configured_key(federation: Federation) -> None:
 
 def _a_refusal_is_told_by_all(federation: Federation) -> None:
     theirs, _, ours, _ = federation
-    answers = []
+    responses = []
     for agent in (theirs, ours):
-        status, _, body = agent.ask("DELETE", "/v1/operator/keyring", {"Key": KEYS[2]})
+        status, _, body = agent.request("DELETE", "/v1/operator/keyring", {"Key": KEYS[2]})
         lines = sorted(line.strip() for line in body.decode().splitlines())
-        answers.append((status, [line for line in lines if "WAN" not in line]))
-    assert answers[0][0] == answers[1][0] == 500
-    assert len(answers[0][1]) == len(answers[1][1])
-    assert answers[0] == answers[1]
+        responses.append((status, [line for line in lines if "WAN" not in line]))
+    assert responses[0][0] == responses[1][0] == 500
+    assert len(responses[0][1]) == len(responses[1][1])
+    assert responses[0] == responses[1]

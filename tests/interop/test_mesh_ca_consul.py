@@ -76,7 +76,7 @@ def test_a_secondary_of_the_other_kind(
         assert accepted(old, _pem(one))
         for agent in (one, two, client):
             for target in (LEAF + "web", CONFIG):
-                assert agent.ask("GET", f"{target}?token=none")[0] == 403
+                assert agent.request("GET", f"{target}?token=none")[0] == 403
         old_pem, first = _pem(one), _active(one)["ID"]
         config = one.get(CONFIG)
         config["Config"]["PrivateKey"] = new_key()
@@ -128,7 +128,7 @@ def _are_voters(first: AgentProcess, others: list[AgentProcess]) -> None:
 def _led(servers: list[AgentProcess]) -> None:
     for server in servers:
         # Answered by a leader that has established itself, and by no other
-        until(lambda s=server: s.ask("GET", "/v1/kv/x?consistent")[0] == 404)
+        until(lambda s=server: s.request("GET", "/v1/kv/x?consistent")[0] == 404)
 
 
 @pytest.mark.parametrize(("first", "then"), [(OURS, THEIRS), (THEIRS, OURS)])

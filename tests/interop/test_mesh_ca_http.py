@@ -35,13 +35,13 @@ def _normal(text: str) -> str:
 
 
 def _same(pair: Pair, method: str, target: str, body: Any = None) -> tuple[int, str]:
-    answers = []
+    responses = []
     for agent in pair:
-        status, headers, content = agent.ask(method, target, body)
+        status, headers, content = agent.request(method, target, body)
         shown = {name: headers.get(name) for name in _HEADERS}
-        answers.append((status, shown, _normal(content.decode())))
-    assert answers[0] == answers[1]
-    return answers[0][0], answers[0][2]
+        responses.append((status, shown, _normal(content.decode())))
+    assert responses[0] == responses[1]
+    return responses[0][0], responses[0][2]
 
 
 def _uri(agent: AgentProcess, service: str) -> str:
@@ -90,18 +90,18 @@ def test_authorize(pair: Pair) -> None:
     for agent in pair:
         for source, action in (("web", "allow"), ("bad", "deny")):
             rule = {"SourceName": source, "DestinationName": "db", "Action": action}
-            agent.ask("POST", "/v1/connect/intentions", rule)
+            agent.request("POST", "/v1/connect/intentions", rule)
     for body in ({}, {"Target": "db"}, {"Target": "db", "ClientCertURI": "spiffe://x.consul"}, []):
         assert _same(pair, "POST", AUTHORIZE, body)[0] == 400
     assert _same(pair, "GET", AUTHORIZE)[0] == 405
     for source, allowed in (("web", True), ("bad", False), ("other", True)):
-        answers = []
+        responses = []
         for agent in pair:
             body = {"Target": "db", "ClientCertURI": _uri(agent, source)}
-            status, headers, content = agent.ask("POST", AUTHORIZE, body)
-            answers.append((status, headers["X-Cache"], _normal(content.decode())))
+            status, headers, content = agent.request("POST", AUTHORIZE, body)
+            responses.append((status, headers["X-Cache"], _normal(content.decode())))
             assert json.loads(content)["Authorized"] is allowed
-        assert answers[0] == answers[1]
+        assert responses[0] == responses[1]
 
 
 def test_commands(pair: Pair, tmp_path: Path) -> None:

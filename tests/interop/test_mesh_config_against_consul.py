@@ -47,11 +47,11 @@ def plain(text: str) -> str:
 
 
 def asked(agent: AgentProcess, method: str, path: str, body: Any = None) -> tuple[Any, ...]:
-    status, headers, answer = agent.ask(method, path, body)
+    status, headers, response = agent.request(method, path, body)
     if status != 200:  # Consul writes the headers of an empty response for some errors
-        return status, plain(answer.decode()), headers.get("Content-Type"), headers.get("Allow")
+        return status, plain(response.decode()), headers.get("Content-Type"), headers.get("Allow")
     shown = {name: headers.get(name) for name in _HEADERS}
-    return status, plain(answer.decode()), shown, "X-Consul-Index" in headers
+    return status, plain(response.decode()), shown, "X-Consul-Index" in headers
 
 
 def compare(pair: Pair, method: str, path: str, body: Any = None) -> None:
@@ -259,19 +259,19 @@ def test_intentions(pair: Pair) -> None:
         ixn("web", "db", "deny"), ixn("web", "db2"), ixn("*", "db"), {}, "", "{", {"Bogus": 1},
     )  # fmt: skip
     for change in changes:
-        answers = [
+        responses = [
             asked(agent, "PUT", f"{IXN}/{ids_['web', 'db']['ID']}", change)
             for agent, ids_ in zip(pair, (ours, theirs), strict=True)
         ]
-        assert answers[0] == answers[1], (change, answers)
+        assert responses[0] == responses[1], (change, responses)
     for method in ("PUT", "DELETE"):
         for wrong in ("nope", "00000000-0000-0000-0000-000000000000"):
             compare(pair, method, f"{IXN}/{wrong}", ixn("a", "b"))
     for agent, ids_ in zip(pair, (ours, theirs), strict=True):
-        assert agent.ask("DELETE", f"{IXN}/{ids_['web', '*']['ID']}")[2].strip() == b"true"
+        assert agent.request("DELETE", f"{IXN}/{ids_['web', '*']['ID']}")[2].strip() == b"true"
     compare(pair, "GET", IXN)
     for agent in pair:  # the default is to allow, without ACLs
-        agent.ask("DELETE", f"{IXN}/{ids(agent)['*', '*']['ID']}")
+        agent.request("DELETE", f"{IXN}/{ids(agent)['*', '*']['ID']}")
     compare(pair, "GET", f"{IXN}/check?source=x&destination=y")
 
 

@@ -78,7 +78,7 @@ def test_entries_follow_the_primary(pair: tuple[AgentProcess, AgentProcess]) -> 
     until(lambda: all_entries(secondary) == all_entries(primary))
     assert sum(map(len, all_entries(secondary).values())) >= len(ENTRIES)
     assert primary.put(CONFIG, ENTRIES[1] | {"Meta": {"a": "c"}}) is True
-    assert secondary.ask("DELETE", f"{CONFIG}/terminating-gateway/out")[0] == 200
+    assert secondary.request("DELETE", f"{CONFIG}/terminating-gateway/out")[0] == 200
     until(lambda: all_entries(secondary) == all_entries(primary))
     assert secondary.get(f"{CONFIG}/service-defaults/web")["Meta"] == {"a": "c"}
     assert secondary.get(f"{CONFIG}/service-defaults/web?dc=dc1")["Meta"] == {"a": "c"}
@@ -94,15 +94,15 @@ def test_intentions_follow_the_primary(pair: tuple[AgentProcess, AgentProcess]) 
             "Action": "deny",
             "Meta": {"k": "v"},
         }
-        status, _, answer = agent.ask("POST", IXN, body)
-        assert status == 200, answer
+        status, _, response = agent.request("POST", IXN, body)
+        assert status == 200, response
     until(lambda: len(secondary.get(IXN)) == 3)
     assert contents(secondary, IXN) == contents(primary, IXN)
     one = next(row for row in primary.get(IXN) if row["SourceName"] == "a")
     change = {"SourceName": "a", "DestinationName": "z", "Action": "allow"}
     assert secondary.put(f"{IXN}/{one['ID']}", change) == {"ID": one["ID"]}
     other = next(row for row in primary.get(IXN) if row["SourceName"] == "d")
-    assert primary.ask("DELETE", f"{IXN}/{other['ID']}")[0] == 200
+    assert primary.request("DELETE", f"{IXN}/{other['ID']}")[0] == 200
     until(
         lambda: len(secondary.get(IXN)) == 2 and contents(secondary, IXN) == contents(primary, IXN)
     )

@@ -27,7 +27,7 @@ def _names(agent: Any, setting: str) -> Iterator[str]:
     """Names of a gauge in JSON, and of it and a counter for Prometheus."""
     shown = [row["Name"] for row in agent.get("/v1/agent/metrics")["Gauges"]]
     if "prometheus_retention_time" in SETTINGS[setting]:
-        text = agent.ask("GET", "/v1/agent/metrics?format=prometheus")[2].decode()
+        text = agent.request("GET", "/v1/agent/metrics?format=prometheus")[2].decode()
         shown += re.findall(r"(?m)^# TYPE (\S+) (?:gauge|counter)", text)
     for name in shown:
         if re.search(f"({GAUGE}|{COUNTER})$", name.replace(".", "_")):

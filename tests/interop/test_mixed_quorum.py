@@ -50,7 +50,7 @@ def _snapshot_index(server: AgentProcess) -> int:
 def test_each_is_killed_and_one_is_removed(tmp_path: Path, mixture: str) -> None:
     agents = Agents(tmp_path)
     try:
-        cluster = Cluster(agents, mixture, patience=4, **SNAPSHOTS, **_secured(tmp_path))
+        cluster = Cluster(agents, mixture, raft_multiplier=4, **SNAPSHOTS, **_secured(tmp_path))
         cluster.settled()
         for number, victim in enumerate(_order(cluster)):
             victim.stop()
@@ -111,7 +111,7 @@ def test_real_servers_carry_on_a_mesh_ca_of_ours(tmp_path: Path) -> None:
         ours.stop()
         for server in theirs:
             # Answered by a leader that has established itself, and by no other
-            until(lambda s=server: s.ask("GET", "/v1/kv/x?consistent")[0] == 404)
+            until(lambda s=server: s.request("GET", "/v1/kv/x?consistent")[0] == 404)
             assert server.get("/v1/connect/ca/roots")["ActiveRootID"] == root
     finally:
         agents.close()

@@ -77,13 +77,13 @@ def plain(text: str, address: str) -> str:
     return re.sub(r'("\w*Index|"LastTerm)":( ?)[0-9]+', r'\1":\2N', text)
 
 
-def ask(agent: AgentProcess, method: str, target: str, body: str) -> tuple[int, str, str]:
+def send(agent: AgentProcess, method: str, target: str, body: str) -> tuple[int, str, str]:
     connection = http.client.HTTPConnection(agent.address, 8500, timeout=60)
     try:
         connection.request(method, target, body)
-        answer = connection.getresponse()
-        text = plain(answer.read().decode(), agent.address)
-        return answer.status, answer.getheader("Content-Type", ""), text
+        response = connection.getresponse()
+        text = plain(response.read().decode(), agent.address)
+        return response.status, response.getheader("Content-Type", ""), text
     finally:
         connection.close()
 
@@ -105,5 +105,5 @@ def test_the_same_from_either_command_line_on_either_agent(
 
 def test_the_same_http_responses(both: tuple[AgentProcess, AgentProcess]) -> None:
     for method, target, body in HTTP:
-        ours, theirs = (ask(agent, method, target, body) for agent in both)
+        ours, theirs = (send(agent, method, target, body) for agent in both)
         assert ours == theirs, (method, target, body)

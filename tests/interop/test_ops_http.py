@@ -152,7 +152,7 @@ def _fill(agent: AgentProcess) -> None:
 
 def plain(agent: AgentProcess, method: str, target: str, body: Any) -> tuple[int, Any, str]:
     """Status, headers and body, without what differs from agent to agent."""
-    status, headers, raw = agent.ask(method, target, body)
+    status, headers, raw = agent.request(method, target, body)
     text = raw.decode().replace(agent.address, "ADDRESS")
     text = re.sub(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f-]{22}", "ID", text)
     text = re.sub(r'("(?:CreateIndex|ModifyIndex|LockIndex|Index|LastContact)": )\d+', r"\1N", text)

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import dnslib
 import pytest
 from agent_support import OURS, AgentProcess, Agents, ready, until
-from dns_support import Ask, exchange
+from dns_support import DnsQuery, exchange
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="uses 127.0.0.0/8")
 
@@ -46,7 +46,7 @@ def test_a_query_fails_over_past_a_hung_datacenter_immediately(servers: list[Age
     for server in (hung, healthy):
         server.put("/v1/agent/service/register", {"Name": "web"})
     service = {"Service": "web", "Failover": {"Datacenters": ["dc2", "dc3"]}}
-    assert here.ask("POST", "/v1/query", {"Name": "web", "Service": service})[0] == 200
+    assert here.request("POST", "/v1/query", {"Name": "web", "Service": service})[0] == 200
 
     def answering() -> str:
         return str(here.get("/v1/query/web/execute")["Datacenter"])
@@ -55,10 +55,10 @@ def test_a_query_fails_over_past_a_hung_datacenter_immediately(servers: list[Age
     hung.suspend()
     try:
         assert answering() == "dc3"  # Only this request has to find out that dc2 is silent.
-        until(lambda: b"is skipped" in here.ask("GET", "/v1/catalog/nodes?dc=dc2")[2])
+        until(lambda: b"is skipped" in here.request("GET", "/v1/catalog/nodes?dc=dc2")[2])
         assert answering() == "dc3"
-        answer = exchange(here.address, Ask("web.query.consul", "A").packed())
-        assert [str(rr.rdata) for rr in dnslib.DNSRecord.parse(answer).rr] == [healthy.address]
+        response = exchange(here.address, DnsQuery("web.query.consul", "A").packed())
+        assert [str(rr.rdata) for rr in dnslib.DNSRecord.parse(response).rr] == [healthy.address]
     finally:
         hung.resume()
     until(lambda: answering() == "dc2")

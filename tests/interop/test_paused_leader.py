@@ -29,11 +29,11 @@ def test_a_write_that_a_paused_leader_buffered_does_not_replace_a_newer_one(tmp_
         insist(follower, KEYS[0], "opens the connection")
 
         leader.suspend()
-        list(threads.map(lambda key: follower.ask("PUT", key, "old"), KEYS))
+        list(threads.map(lambda key: follower.request("PUT", key, "old"), KEYS))
         for key in KEYS:
             insist(follower, key, "new")
         leader.resume()
         leader_of(agents.all)
         insist(leader, "/v1/kv/after", "follows the buffered writes")
 
-        assert {follower.ask("GET", f"{key}?raw&consistent")[2] for key in KEYS} == {b"new"}
+        assert {follower.request("GET", f"{key}?raw&consistent")[2] for key in KEYS} == {b"new"}

@@ -31,7 +31,7 @@ class Quorum(NamedTuple):
 
     def register(self, **fields: Any) -> tuple[int, bytes]:
         """Registers with the permissions of one service, and makes sure that the replicas stay equal."""
-        status, _, body = self.leader.ask(
+        status, _, body = self.leader.request(
             "PUT", f"/v1/catalog/register?token={self.web_token}", NODE | fields
         )
         assert_equal_replicas(self.ours, self.theirs)
@@ -94,7 +94,7 @@ def test_our_snapshot_restores_a_service_with_9000_tags(quorum: Quorum, tmp_path
     assert_equal_replicas(quorum.ours, quorum.theirs)
     with closing(Agents(tmp_path)) as agents:
         server = ready(agents.server(OURS, "new"))
-        server.put("/v1/snapshot", quorum.ours.ask("GET", "/v1/snapshot?stale")[2])
+        server.put("/v1/snapshot", quorum.ours.request("GET", "/v1/snapshot?stale")[2])
         assert server.get("/v1/catalog/service/t")[0]["ServiceTags"] == tags
 
 
@@ -130,16 +130,16 @@ def test_a_halted_server_names_the_command_that_skips_the_entry(tmp_path: Path) 
 @pytest.mark.parametrize("mixture", ["ooo", "tot"])
 def test_a_restore_that_reaches_only_the_leader_is_undone(tmp_path: Path, mixture: str) -> None:
     with closing(Agents(tmp_path)) as agents:
-        cluster = Cluster(agents, mixture, patience=10, impatience=5)
+        cluster = Cluster(agents, mixture, raft_multiplier=10, leader_multiplier=5)
         cluster.led_by(ours=True)
         first = cluster.leader()
         others = [server for server in cluster.servers if server is not first]
         first.put("/v1/kv/k", "backup")
-        backup = first.ask("GET", "/v1/snapshot")[2]
+        backup = first.request("GET", "/v1/snapshot")[2]
         first.put("/v1/kv/k", "present")
         for server in others:
             server.stop()
-        assert first.ask("PUT", "/v1/snapshot", backup)[0] == 500
+        assert first.request("PUT", "/v1/snapshot", backup)[0] == 500
         assert "restored user snapshot" in first.log()
 
         first.suspend()
@@ -151,7 +151,7 @@ def test_a_restore_that_reaches_only_the_leader_is_undone(tmp_path: Path, mixtur
         until(lambda: "never reached a quorum" in first.log())
         for _ in ("running", "restarted"):
             cluster.same_everywhere()
-            assert first.ask("GET", "/v1/kv/k?stale&raw")[2] == b"present"
+            assert first.request("GET", "/v1/kv/k?stale&raw")[2] == b"present"
             first.stop()
             first.start()
 
@@ -169,7 +169,7 @@ def test_our_secondary_and_client_follow_a_restore_in_consul_and_skip_a_bad_entr
         )
         client = ready(agents.client(OURS, "c", primary))
         primary.put("/v1/config", {"Kind": "service-defaults", "Name": "kept"})
-        backup = primary.ask("GET", "/v1/snapshot")[2]
+        backup = primary.request("GET", "/v1/snapshot")[2]
         primary.put("/v1/catalog/register", NODE | {"Service": WEB})
         until(lambda: client.get("/v1/health/service/web?cached"))
         primary.put("/v1/config", {"Kind": "service-defaults", "Name": "lost"})

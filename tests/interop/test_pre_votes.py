@@ -21,7 +21,7 @@ def test_a_suspended_follower_of_ours_deposes_nobody_on_its_return(
 ) -> None:
     agents = Agents(tmp_path)
     try:
-        cluster = Cluster(agents, mixture, patience=7, impatience=5)
+        cluster = Cluster(agents, mixture, raft_multiplier=7, leader_multiplier=5)
         cluster.settled()
         if mixture == "ott":
             cluster.led_by(ours=False)

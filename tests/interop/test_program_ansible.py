@@ -7,7 +7,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from acl_support import MASTER, answer
+from acl_support import MASTER, call_json
 from programs_support import denying_server, python_program
 
 from proconsul.testing import peers
@@ -33,9 +33,9 @@ def test_a_playbook_of_all_modules_succeeds(tmp_path: Path) -> None:
             env=env, capture_output=True, text=True, timeout=240, check=False,
         )  # fmt: skip
         assert done.returncode == 0, done.stdout[-3000:] + done.stderr
-        assert answer(server, "GET", "/v1/agent/services")["shop"]["Meta"] == {"team": "red"}
-        assert answer(server, "GET", "/v1/agent/checks")["up"]["ServiceID"] == "shop"
-        (session,) = answer(server, "GET", "/v1/session/list")
+        assert call_json(server, "GET", "/v1/agent/services")["shop"]["Meta"] == {"team": "red"}
+        assert call_json(server, "GET", "/v1/agent/checks")["up"]["ServiceID"] == "shop"
+        (session,) = call_json(server, "GET", "/v1/session/list")
         assert (session["Name"], session["TTL"], session["LockDelay"]) == ("deploy", "60s", 10**9)
-        (lock,) = answer(server, "GET", "/v1/kv/shop/lock")
+        (lock,) = call_json(server, "GET", "/v1/kv/shop/lock")
         assert lock["Session"] == session["ID"]

@@ -8,7 +8,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from acl_support import answer
+from acl_support import call_json
 from agent_support import until
 from patroni_support import leader, member, registered
 from programs_support import denying_server
@@ -22,4 +22,4 @@ def test_a_member_leads_until_it_stops(tmp_path: Path) -> None:
             until(lambda: leader(server) == "a")
             until(lambda: registered(server, "master") == ["a"])
         assert leader(server) == ""
-        assert answer(server, "GET", "/v1/agent/services") == {}
+        assert call_json(server, "GET", "/v1/agent/services") == {}

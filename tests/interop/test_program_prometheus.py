@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from acl_support import answer
+from acl_support import call_json
 from agent_support import AgentProcess, until
 from programs_support import denying_server, fetch, running, token_for
 
@@ -42,9 +42,9 @@ def test_targets_follow_the_catalog(server: AgentProcess, tmp_path: Path) -> Non
     (tmp_path / "prometheus.yml").write_text(json.dumps({"scrape_configs": [scrape]}))
     web = {"Name": "web", "Port": 80, "Address": "127.0.0.9", "Meta": {"team": "a"}}
     register = "/v1/agent/service/register"
-    answer(server, "PUT", register, {**web, "ID": "web1", "Tags": ["metrics"]})
-    answer(server, "PUT", register, {**web, "ID": "web2", "Port": 81})
-    answer(server, "PUT", register, {"Name": "hidden", "Port": 82, "Tags": ["metrics"]})
+    call_json(server, "PUT", register, {**web, "ID": "web1", "Tags": ["metrics"]})
+    call_json(server, "PUT", register, {**web, "ID": "web2", "Port": 81})
+    call_json(server, "PUT", register, {"Name": "hidden", "Port": 82, "Tags": ["metrics"]})
     command = [
         peers.prometheus(), f"--config.file={tmp_path / 'prometheus.yml'}",
         f"--storage.tsdb.path={tmp_path / 'data'}", f"--web.listen-address={server.address}:{PORT}",
@@ -64,6 +64,6 @@ def test_targets_follow_the_catalog(server: AgentProcess, tmp_path: Path) -> Non
         assert found["__meta_consul_health"] == "passing"
         assert found["__meta_consul_tags"] == ",metrics,"
         assert found["__meta_consul_service_metadata_team"] == "a"
-        answer(server, "PUT", register, {**web, "ID": "web2", "Port": 81, "Tags": ["metrics"]})
-        answer(server, "PUT", "/v1/agent/service/deregister/web1")
+        call_json(server, "PUT", register, {**web, "ID": "web2", "Port": 81, "Tags": ["metrics"]})
+        call_json(server, "PUT", "/v1/agent/service/deregister/web1")
         until(lambda: [target["__address__"] for target in targets()] == ["127.0.0.9:81"])

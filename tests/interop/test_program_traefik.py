@@ -10,7 +10,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
-from acl_support import answer
+from acl_support import call_json
 from agent_support import AgentProcess, until
 from programs_support import denying_server, fetch, running, token_for
 
@@ -34,7 +34,7 @@ CHECK = {"TTL": "10m", "Status": "passing"}
 def website(text: str, tls: ssl.SSLContext | None = None) -> Iterator[int]:
     """A web server that always answers with this text, and its port on 127.0.0.1."""
 
-    class Answer(BaseHTTPRequestHandler):
+    class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             self.send_response(200)
             self.send_header("Content-Length", str(len(text)))
@@ -44,7 +44,7 @@ def website(text: str, tls: ssl.SSLContext | None = None) -> Iterator[int]:
         def log_message(self, *_: object) -> None:
             """Tests read the responses."""
 
-    server = ThreadingHTTPServer(("127.0.0.1", 0), Answer)
+    server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     if tls:
         server.socket = tls.wrap_socket(server.socket, server_side=True)
     thread = threading.Thread(target=server.serve_forever, daemon=True)
@@ -90,11 +90,11 @@ def test_services_are_routed_by_their_tags(server: AgentProcess) -> None:
     tags = ["traefik.enable=true", "traefik.http.routers.shop.rule=Host(`shop.test`)"]
     with website("one") as one, website("two") as two:
         service = {"Name": "shop", "Address": "127.0.0.1", "Tags": tags, "Check": CHECK}
-        answer(server, "PUT", REGISTER, {**service, "ID": "one", "Port": one})
+        call_json(server, "PUT", REGISTER, {**service, "ID": "one", "Port": one})
         until(lambda: shown(server, "shop.test") == "one")
-        answer(server, "PUT", REGISTER, {**service, "ID": "two", "Port": two})
+        call_json(server, "PUT", REGISTER, {**service, "ID": "two", "Port": two})
         until(lambda: {shown(server, "shop.test") for _ in range(4)} == {"one", "two"})
-        answer(server, "PUT", "/v1/agent/check/fail/service:one")
+        call_json(server, "PUT", "/v1/agent/check/fail/service:one")
         until(lambda: {shown(server, "shop.test") for _ in range(4)} == {"two"})
 
 
@@ -106,9 +106,9 @@ def test_routes_are_read_from_keys(server: AgentProcess) -> None:
             "services/blog/loadbalancer/servers/0/url": f"http://127.0.0.1:{port}",
         }
         for key, value in keys.items():
-            answer(server, "PUT", f"/v1/kv/traefik/http/{key}", value)
+            call_json(server, "PUT", f"/v1/kv/traefik/http/{key}", value)
         until(lambda: shown(server, "blog.test") == "from keys")
-        answer(server, "PUT", "/v1/kv/traefik/http/routers/blog/rule", "Host(`news.test`)")
+        call_json(server, "PUT", "/v1/kv/traefik/http/routers/blog/rule", "Host(`news.test`)")
         until(lambda: shown(server, "news.test") == "from keys")
         assert shown(server, "blog.test") == ""
 
@@ -116,8 +116,8 @@ def test_routes_are_read_from_keys(server: AgentProcess) -> None:
 def test_services_of_the_mesh_are_reached_with_its_certificates(
     server: AgentProcess, tmp_path: Path
 ) -> None:
-    leaf = answer(server, "GET", "/v1/agent/connect/ca/leaf/vault")
-    roots = answer(server, "GET", "/v1/agent/connect/ca/roots")
+    leaf = call_json(server, "GET", "/v1/agent/connect/ca/leaf/vault")
+    roots = call_json(server, "GET", "/v1/agent/connect/ca/roots")
     (tmp_path / "leaf.pem").write_text(leaf["CertPEM"] + leaf["PrivateKeyPEM"])
     tls = ssl.create_default_context(
         ssl.Purpose.CLIENT_AUTH, cadata="".join(root["RootCert"] for root in roots["Roots"])
@@ -131,5 +131,5 @@ def test_services_of_the_mesh_are_reached_with_its_certificates(
     ]
     service = {"Name": "vault", "Address": "127.0.0.1", "Tags": tags, "Connect": {"Native": True}}
     with website("only with a certificate", tls) as port:
-        answer(server, "PUT", REGISTER, {**service, "Port": port})
+        call_json(server, "PUT", REGISTER, {**service, "Port": port})
         until(lambda: shown(server, "vault.test") == "only with a certificate")

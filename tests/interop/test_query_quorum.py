@@ -45,7 +45,7 @@ def test_both_keep_the_same_queries(pair: list[Any]) -> None:
         {"Session": session, "Service": {"Service": "web"}},
     )
     for agent, body in zip((ours, theirs, ours), bodies, strict=True):
-        assert agent.ask("POST", "/v1/query", body)[0] == 200
+        assert agent.request("POST", "/v1/query", body)[0] == 200
     until(lambda: _same(pair, 3))
     explained = theirs.get("/v1/query/t-zz/explain?stale")["Query"]["Service"]["Service"]
     assert explained == "zz"
@@ -53,5 +53,5 @@ def test_both_keep_the_same_queries(pair: list[Any]) -> None:
     theirs.put(f"/v1/query/{by_name['x']}", {"Name": "y", "Service": {"Service": "db"}})
     ours.put(f"/v1/session/destroy/{session}")
     until(lambda: _same(pair, 2))
-    assert theirs.ask("DELETE", f"/v1/query/{by_name['t-']}")[0] == 200
+    assert theirs.request("DELETE", f"/v1/query/{by_name['t-']}")[0] == 200
     until(lambda: _same(pair, 1))

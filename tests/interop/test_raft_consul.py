@@ -57,13 +57,13 @@ class Consul:
         self.address = f"127.0.0.1:{self.rpc}"
 
     @contextmanager
-    def running(self, *flags: str, patience: int = 1) -> Iterator[None]:
+    def running(self, *flags: str, raft_multiplier: int = 1) -> Iterator[None]:
         config = {
             "ports": {
                 "server": self.rpc, "http": self.http, "serf_lan": self.serf, "serf_wan": -1,
                 "dns": -1,
             },
-            "performance": {"raft_multiplier": patience},
+            "performance": {"raft_multiplier": raft_multiplier},
         }  # fmt: skip
         config_file = self.path / "config.json"
         config_file.write_text(json.dumps(config))
@@ -86,8 +86,8 @@ class Consul:
         try:
             with urllib.request.urlopen(
                 f"http://127.0.0.1:{self.http}{path}", timeout=20
-            ) as answer:
-                body: bytes = answer.read()
+            ) as response:
+                body: bytes = response.read()
                 return body
         except (urllib.error.URLError, OSError):
             return None
@@ -97,8 +97,8 @@ class Consul:
             f"http://127.0.0.1:{self.http}{path}", data=data, method="PUT"
         )
         try:
-            with urllib.request.urlopen(request, timeout=60) as answer:
-                return bool(answer.read().strip() == b"true")
+            with urllib.request.urlopen(request, timeout=60) as response:
+                return bool(response.read().strip() == b"true")
         except (urllib.error.URLError, OSError):
             return False
 
@@ -143,9 +143,9 @@ async def _until(condition: Callable[[], object], seconds: float = 60.0) -> None
             await asyncio.sleep(0.05)
 
 
-def _node(path: Path, server_id: str, address: str, fsm: Recorder, patience_s: float) -> RaftNode:
+def _node(path: Path, server_id: str, address: str, fsm: Recorder, timeout_s: float) -> RaftNode:
     return RaftNode(
-        NodeConfig(server_id, address, Config(patience_s, patience_s, patience_s / 2)),
+        NodeConfig(server_id, address, Config(timeout_s, timeout_s, timeout_s / 2)),
         fsm,
         Transport(_open),
         LmdbStore(path / "raft"),
@@ -183,9 +183,9 @@ async def _both_lead_in_turn(tmp_path: Path, consul: Consul, our_id: str) -> Non
     peers = [{"id": consul.id, "address": consul.address}, {"id": our_id, "address": ours}]
     (consul.path / "data/raft/peers.json").write_text(json.dumps(peers))
 
-    node = _node(tmp_path, our_id, ours, fsm, patience_s=30)
+    node = _node(tmp_path, our_id, ours, fsm, timeout_s=30)
     await node.start()
-    with consul.running(patience=3):
+    with consul.running(raft_multiplier=3):
         # The real server leads: it needs our vote, and sends us its snapshot, then entries.
         await _until(lambda: consul.get("/v1/status/leader") not in (None, b'""'))
         # Only its snapshot says which server has the address that it calls itself by.
@@ -204,8 +204,8 @@ async def _both_lead_in_turn(tmp_path: Path, consul: Consul, our_id: str) -> Non
     # Restart both. Ours now has the shorter timeout, and leads. Its lease is half of that timeout, which a
     # busy machine must not exceed.
     fsm = Recorder()
-    node = _node(tmp_path, our_id, ours, fsm, patience_s=4.0)
-    with consul.running(patience=10):
+    node = _node(tmp_path, our_id, ours, fsm, timeout_s=4.0)
+    with consul.running(raft_multiplier=10):
         await _until(lambda: consul.get("/v1/status/leader") is not None)
         await node.start()
         loop = asyncio.get_running_loop()

@@ -42,11 +42,11 @@ def test_a_server_alone_is_ready_when_its_http_port_answers(
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as dns:
             dns.settimeout(5)
             dns.sendto(DNS_QUESTION, (agent.address, 8600))
-            answer = dns.recv(1000)
+            response = dns.recv(1000)
         assert leader == [f"{agent.address}:8300"]
         assert [check["CheckID"] for check in checks] == ["serfHealth"]
         assert node["TaggedAddresses"]["lan"] == agent.address
-        assert socket.inet_aton(agent.address) in answer
+        assert socket.inet_aton(agent.address) in response
     finally:
         agents.close()
 
@@ -56,7 +56,7 @@ def _starts_in_time(agent: AgentProcess) -> bool:
     agent.stop()
     (agent.path / "log").write_text("")
     agent.start()
-    until(lambda: agent.ask("GET", "/v1/agent/checks"), step=0.002)
+    until(lambda: agent.request("GET", "/v1/agent/checks"), step=0.002)
     until(lambda: "agent running!" in agent.log(), step=0.002)
     return GAVE_UP not in agent.log()
 
@@ -116,7 +116,7 @@ def test_agents_without_a_quorum_answer_and_tell_that_they_have_no_leader(tmp_pa
         client = agents.client(OURS, "client", performance=quick)
         for agent in (server, client):
             assert until(lambda agent=agent: agent.members()) == {agent.name: 1}
-            assert agent.ask("GET", "/v1/catalog/nodes")[0] == 500
+            assert agent.request("GET", "/v1/catalog/nodes")[0] == 500
         assert server.leader() == ""
         assert client.put("/v1/agent/service/register", {"Name": "early"}) is None
     finally:

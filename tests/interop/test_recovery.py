@@ -125,8 +125,10 @@ def test_a_server_returns_with_another_address(agents: Agents) -> None:
     insist(moved, "/v1/kv/from-there", "1")
 
 
-@pytest.mark.parametrize("at_once", [True, False], ids=["at once", "one after the other"])
-def test_servers_that_swap_addresses_keep_their_votes(agents: Agents, at_once: bool) -> None:
+@pytest.mark.parametrize(
+    "simultaneously", [True, False], ids=["simultaneously", "one after the other"]
+)
+def test_servers_that_swap_addresses_keep_their_votes(agents: Agents, simultaneously: bool) -> None:
     servers = quorum(agents, OURS, OURS, OURS)
     until(lambda: sum(row["Voter"] for row in peers(servers[0]).values()) == 3)
     first, second, third = servers
@@ -138,7 +140,7 @@ def test_servers_that_swap_addresses_keep_their_votes(agents: Agents, at_once: b
             bind_addr=server.address, client_addr=server.address, retry_join=[third.address]
         )
     first.start()
-    if not at_once:
+    if not simultaneously:
         ready(first)
         until(lambda: peers(third)["s1"]["Address"] == f"{first.address}:8300")
         assert len(peers(third)) == 3
@@ -177,9 +179,9 @@ def test_snapshots_in_a_quorum_of_both(agents: Agents, tmp_path: Path) -> None:
         assert (status, out, err) == (0, "Restored snapshot\n", "")
         for server in servers:
             until(lambda server=server: values(server) == expected)
-        refused = asked.ask("PUT", "/v1/snapshot", b"no archive")
+        refused = asked.request("PUT", "/v1/snapshot", b"no archive")
         assert (refused[0], refused[2]) == (
             500, b"failed to decompress snapshot: gzip: invalid header",
         )  # fmt: skip
         insist(ours, "/v1/kv/on", "1")
-        assert ours.ask("DELETE", "/v1/kv/on")[0] == 200
+        assert ours.request("DELETE", "/v1/kv/on")[0] == 200

@@ -63,8 +63,8 @@ def _master(agent: AgentProcess, target: str) -> Any:
 
 
 def _put(agent: AgentProcess, target: str, body: Any = None) -> tuple[int, bytes]:
-    status, _, answer = agent.ask("PUT", f"{target}?token={MASTER}", body)
-    return status, answer
+    status, _, response = agent.request("PUT", f"{target}?token={MASTER}", body)
+    return status, response
 
 
 def _services(server: AgentProcess, node: str) -> dict[str, Any]:

@@ -51,7 +51,7 @@ def test_all_nodes_run_it_whichever_program_sends_it(agents: list[AgentProcess])
             assert line in results[0][1].splitlines()
     assert "2 / 2 node(s) completed / acknowledged" in results[0][1]
     until(lambda: "ignoring remote exec event, disabled" in silent.log())
-    status, _, _ = server.ask("GET", "/v1/kv/_rexec?keys")
+    status, _, _ = server.request("GET", "/v1/kv/_rexec?keys")
     assert status == 404, "nothing is left behind"
 
 

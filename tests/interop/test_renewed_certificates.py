@@ -101,7 +101,7 @@ def test_calls_to_servers_and_checks_present_it(tmp_path: Path) -> None:
 
             def presented_by_a_call() -> str:
                 with suppress(TimeoutError):
-                    client.ask("GET", "/v1/kv/a", timeout=0.2)
+                    client.request("GET", "/v1/kv/a", timeout=0.2)
                 return _presented(listener, peer)
 
             assert until(presented_by_a_call) == after

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from acl_support import MASTER, acl_ready, acls, answer, call, cli
+from acl_support import MASTER, acl_ready, acls, call, call_json, cli
 from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
 
 from proconsul.testing.datacenters.pki import REPLICATION_RULES
@@ -44,21 +44,23 @@ def servers(
 
 
 def deny(agent: AgentProcess, source: str) -> None:
-    answer(
+    call_json(
         agent, "POST", INTENTIONS, {"SourceName": source, "DestinationName": "db", "Action": "deny"}
     )
 
 
 def fill(primary: AgentProcess, secondary: AgentProcess, source: str) -> None:
     deny(primary, source)
-    answer(primary, "PUT", "/v1/config", {"Kind": "service-defaults", "Name": "db"})
+    call_json(primary, "PUT", "/v1/config", {"Kind": "service-defaults", "Name": "db"})
     until(lambda: contents(secondary) == contents(primary))
 
 
 def contents(agent: AgentProcess) -> list[Any]:
     paths = {INTENTIONS: "ID", "/v1/config/service-defaults": "Name", "/v1/acl/policies": "ID"}
-    rows = [sorted(row[key] for row in answer(agent, "GET", path)) for path, key in paths.items()]
-    return [*rows, answer(agent, "GET", "/v1/connect/ca/roots")["ActiveRootID"]]
+    rows = [
+        sorted(row[key] for row in call_json(agent, "GET", path)) for path, key in paths.items()
+    ]
+    return [*rows, call_json(agent, "GET", "/v1/connect/ca/roots")["ActiveRootID"]]
 
 
 def wait_for_status(secondary: Servers, code: int, message: str = "") -> None:
@@ -73,13 +75,13 @@ def wait_for_status(secondary: Servers, code: int, message: str = "") -> None:
 
 def use_token(primary: AgentProcess, secondary: Servers, name: str, rules: str) -> None:
     """Its role also has a policy for another datacenter, which Consul refuses to resolve."""
-    answer(primary, "PUT", "/v1/acl/policy", {"Name": name, "Rules": rules})
-    answer(primary, "PUT", "/v1/acl/policy", {"Name": f"{name}-9", "Datacenters": ["dc9"]})
+    call_json(primary, "PUT", "/v1/acl/policy", {"Name": name, "Rules": rules})
+    call_json(primary, "PUT", "/v1/acl/policy", {"Name": f"{name}-9", "Datacenters": ["dc9"]})
     links = [{"Name": name}, {"Name": f"{name}-9"}]
-    answer(primary, "PUT", "/v1/acl/role", {"Name": name, "Policies": links})
-    secret = answer(primary, "PUT", "/v1/acl/token", {"Roles": [{"Name": name}]})["SecretID"]
+    call_json(primary, "PUT", "/v1/acl/role", {"Name": name, "Policies": links})
+    secret = call_json(primary, "PUT", "/v1/acl/token", {"Roles": [{"Name": name}]})["SecretID"]
     for server in secondary:
-        answer(server, "PUT", "/v1/agent/token/replication", {"Token": secret})
+        call_json(server, "PUT", "/v1/agent/token/replication", {"Token": secret})
 
 
 def test_a_weak_token_is_reported_and_the_right_one_heals(servers: Servers) -> None:
@@ -100,7 +102,7 @@ def test_a_weak_token_is_reported_and_the_right_one_heals(servers: Servers) -> N
 def test_a_local_token_is_dropped_on_the_way_to_another_datacenter(servers: Servers) -> None:
     fill(servers[0], servers[1], "hidden")
     body = {"Local": True, "Policies": [{"Name": "global-management"}]}
-    local = answer(servers[1], "PUT", "/v1/acl/token", body)["SecretID"]
+    local = call_json(servers[1], "PUT", "/v1/acl/token", body)["SecretID"]
     assert call(servers[1], "GET", f"{INTENTIONS}?dc=dc1", token=local)[::2] == (200, "[]")
 
 
@@ -128,7 +130,7 @@ def test_a_wiped_primary_is_followed_only_after_a_restore_or_the_command(
     assert contents(leader) == before
 
     assert cli(primary, OURS, "snapshot", "restore", rebuilt)[0] == 0
-    answer(leader, "PUT", "/v1/agent/token/replication", {"Token": MASTER})
+    call_json(leader, "PUT", "/v1/agent/token/replication", {"Token": MASTER})
     wait_for_status(secondary, 1, "another cluster answers as the primary")
     assert "now follows" in cli(secondary[1], OURS, "federation", "follow-primary")[1]
     wait_for_status(secondary, 0)

@@ -94,7 +94,7 @@ class Datacenter:
         index = "0"
         while not self._is_over.wait(0.1):
             with suppress(OSError, http.client.HTTPException):
-                status, headers, body = self.client.ask(
+                status, headers, body = self.client.request(
                     "GET", f"{target}index={index}", timeout=600
                 )
                 if status == 200:
@@ -140,7 +140,7 @@ class Datacenter:
                 and roots["TrustDomain"] in self._polled["agent"]["ServiceURI"]
             ),
             "ACLs": lambda: (
-                self.client.ask("GET", f"/v1/agent/service/web?token={LATE}")[0]
+                self.client.request("GET", f"/v1/agent/service/web?token={LATE}")[0]
                 == (200 if allows else 403)
             ),
         }
@@ -158,7 +158,7 @@ class Datacenter:
 
     def _authorizes(self) -> Any:
         body = {"Target": "db", "ClientCertURI": "spiffe://x.consul/ns/default/dc/dc1/svc/web"}
-        return json.loads(self.client.ask("POST", "/v1/agent/connect/authorize", body)[2])[
+        return json.loads(self.client.request("POST", "/v1/agent/connect/authorize", body)[2])[
             "Authorized"
         ]
 
@@ -179,7 +179,7 @@ class Datacenter:
 
     def save_and_move_on(self) -> bytes:
         """Returns a backup whose indexes are far below those that the client then has."""
-        backup = self.server.ask("GET", "/v1/snapshot")[2]
+        backup = self.server.request("GET", "/v1/snapshot")[2]
         for number in range(400):
             self.server.put("/v1/kv/other", str(number))
         self.server.put(

@@ -114,8 +114,8 @@ class Writer:
             server = servers[turn % len(servers)]
             turn += 1
             try:
-                status, _, answer = server.ask("PUT", target, body, timeout=8)
-                if status == 200 and answer.strip() == b"true":
+                status, _, response = server.request("PUT", target, body, timeout=8)
+                if status == 200 and response.strip() == b"true":
                     break
             except (OSError, http.client.HTTPException):
                 time.sleep(0.02)
@@ -134,7 +134,7 @@ def _write_before(server: AgentProcess) -> None:
     """Of every table something, through real Consul."""
     for i in range(20):
         assert server.put(f"/v1/kv/before/{i}?flags={i * 1000}", f"b{i}")
-    server.ask("DELETE", "/v1/kv/before/3")
+    server.request("DELETE", "/v1/kv/before/3")
     node = {"Node": "outside", "Address": "1.1.1.1", "SkipNodeUpdate": False}
     server.put(
         "/v1/catalog/register",
@@ -158,9 +158,9 @@ def _write_before(server: AgentProcess) -> None:
     ):
         server.put("/v1/config", body)
     intention = {"SourceName": "web", "DestinationName": "db", "Action": "allow"}
-    assert server.ask("POST", "/v1/connect/intentions", intention)[0] == 200
+    assert server.request("POST", "/v1/connect/intentions", intention)[0] == 200
     query = {"Name": "q", "Service": {"Service": "db"}, "Session": session_id}
-    assert server.ask("POST", "/v1/query", query)[0] == 200
+    assert server.request("POST", "/v1/query", query)[0] == 200
     token = f"?token={MASTER}"
     rules = {"Name": "p", "Rules": 'key_prefix "" { policy = "read" }'}
     policy = server.put(f"/v1/acl/policy{token}", rules)["ID"]
@@ -213,7 +213,7 @@ class Rolling:
 
 def _snapshot(server: AgentProcess) -> list[tuple[int, Any]]:
     """Records of the state as real Consul hands it out."""
-    status, _, archive = server.ask("GET", f"/v1/snapshot?token={MASTER}")
+    status, _, archive = server.request("GET", f"/v1/snapshot?token={MASTER}")
     assert status == 200
     with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
         state = tar.extractfile("state.bin")
@@ -259,7 +259,7 @@ def test_consul_to_ours_and_back(tmp_path: Path) -> None:
         until(lambda: len(theirs[0].get("/v1/health/service/consul?passing")) == 3)
         until(lambda: len(theirs[0].get(f"/v1/acl/tokens?token={MASTER}")) == 2)
         _write_before(theirs[0])
-        before = {target: _answer(theirs[0], target) for target in UNTOUCHED}
+        before = {target: _fetch(theirs[0], target) for target in UNTOUCHED}
         rows = _untouched(_snapshot(theirs[0]))
         assert {int(row[1 : row.index(",")]) for row in rows} == {int(row) for row in ROWS}
 
@@ -276,7 +276,7 @@ def test_consul_to_ours_and_back(tmp_path: Path) -> None:
         assert writer.failure is None
         assert "Installed remote snapshot" in back[0].log(), "a snapshot of ours"
         _nothing_lost(writer, back)
-        after = {target: _answer(back[0], target) for target in UNTOUCHED}
+        after = {target: _fetch(back[0], target) for target in UNTOUCHED}
         theirs_only = [row for row in after["/v1/session/list"] if row["ID"] != session]
         assert {**after, "/v1/session/list": theirs_only} == before
         assert len(after["/v1/session/list"]) == len(theirs_only) + 1
@@ -287,8 +287,8 @@ def test_consul_to_ours_and_back(tmp_path: Path) -> None:
         agents.close()
 
 
-def _answer(server: AgentProcess, target: str) -> Any:
-    status, _, body = server.ask("GET", target)
+def _fetch(server: AgentProcess, target: str) -> Any:
+    status, _, body = server.request("GET", target)
     assert status == 200, (target, body)
     return json.loads(body)
 

@@ -215,16 +215,16 @@ def test_snapshot_restore_needs_a_half_closed_stream(peer: Peer, dialer: Dialer)
         return await _rest(stream)
 
     async def main() -> None:
-        answer = b""
+        response = b""
         for _ in range(5):
             try:
-                answer = await restore()
+                response = await restore()
                 break
             except StreamError:
                 # Consul closes without reading our close_notify; if that came late, its kernel resets the
                 # connection and drops the response with it.
                 continue
-        assert b"failed to decompress snapshot" in answer
+        assert b"failed to decompress snapshot" in response
 
     uvloop.run(main())
 

@@ -64,10 +64,10 @@ def test_events_and_queries_go_both_ways(tmp_path: Path):
             log = tmp_path / "theirs.log"
             await eventually(lambda: "user-event: ours-says" in log.read_text(), "ours arrives")
 
-            answer = await theirs.cli("query", "-timeout=4s", "-relay-factor=1", "load", "x")
-            assert "Ack from 'ours'" in answer
-            assert "Response from 'ours': re:x" in answer
-            assert "Total Responses: 1" in answer
+            response = await theirs.cli("query", "-timeout=4s", "-relay-factor=1", "load", "x")
+            assert "Ack from 'ours'" in response
+            assert "Response from 'ours': re:x" in response
+            assert "Total Responses: 1" in response
             filtered = ("-no-ack", "-timeout=1s", "-tag", "role=d.*", "load")
             assert "Response from" not in await theirs.cli("query", *filtered)
             assert "success" in (await theirs.cli("reachability")).lower()

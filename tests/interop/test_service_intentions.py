@@ -55,9 +55,9 @@ def allowed(agent: AgentProcess) -> set[str]:
     found = set()
     for name in ("web", "admin", "other"):
         body = {"Target": "db", "ClientCertURI": f"spiffe://a.consul/ns/default/dc/dc1/svc/{name}"}
-        status, _, answer = agent.ask("POST", "/v1/agent/connect/authorize", body)
-        assert status == 200, answer
-        if json.loads(answer)["Authorized"]:
+        status, _, response = agent.request("POST", "/v1/agent/connect/authorize", body)
+        assert status == 200, response
+        if json.loads(response)["Authorized"]:
             found.add(name)
     return found
 
@@ -94,7 +94,7 @@ def test_commands_and_http_see_and_change_sources(agents: Agents, tmp_path: Path
     for path in paths:
         assert server.get(path)["Permissions"] == PERMISSIONS
         server.put(path, server.get(path))
-        assert server.ask("DELETE", path)[0] == 200
+        assert server.request("DELETE", path)[0] == 200
     assert server.get(f"{IXN}/match?by=destination&name=api") == {"api": None}
 
 
@@ -117,14 +117,14 @@ def test_clients_and_secondaries_of_consul_take_permissions_for_denials(agents: 
     everybody_allows("admin", "other")
     ours.put("/v1/config", ENTRY | {"Sources": [{"Name": "other", "Action": "deny"}]})
     everybody_allows("admin", "web")
-    primary.ask("DELETE", f"{ENTRIES}/db")
+    primary.request("DELETE", f"{ENTRIES}/db")
     everybody_allows("admin", "web", "other")
 
 
 @pytest.mark.parametrize("trailing_logs", [10_000, 1], ids=["by-log", "by-snapshot"])
 def test_a_server_of_consul_joins_only_without_entries(agents: Agents, trailing_logs: int) -> None:
     ours = primary_with_entry(agents, raft_trailing_logs=trailing_logs)
-    snapshot = ours.ask("GET", "/v1/snapshot")[2]
+    snapshot = ours.request("GET", "/v1/snapshot")[2]
     joining = {"bootstrap": False, "retry_join": [ours.address], "retry_interval": "1s", **MESH}
     early = agents.server(THEIRS, "early", **joining)
     until(lambda: "Server early runs Consul" in ours.log())
@@ -133,7 +133,7 @@ def test_a_server_of_consul_joins_only_without_entries(agents: Agents, trailing_
     ours.put("/v1/config", ENTRY)
     until(lambda: ours.members()["early"] != 1)
 
-    ours.ask("DELETE", f"{ENTRIES}/db")
+    ours.request("DELETE", f"{ENTRIES}/db")
     ours.put("/v1/kv/last", b"1")
     late = agents.server(THEIRS, "late", **joining)
     until(lambda: late.get("/v1/kv/last?stale"))
@@ -144,10 +144,12 @@ def test_a_server_of_consul_joins_only_without_entries(agents: Agents, trailing_
         ("/v1/snapshot", snapshot),
         (f"{IXN}/exact?source=a&destination=b", {"Permissions": PERMISSIONS}),
     ):
-        assert b"Consul 1.8, which cannot read them" in ours.ask("PUT", path, body)[2]
+        assert b"Consul 1.8, which cannot read them" in ours.request("PUT", path, body)[2]
 
 
 def test_a_follower_of_consul_refuses_entries_with_the_reason(agents: Agents) -> None:
     theirs = ready(agents.server(THEIRS, "leader", **MESH))
     ours = agents.server(OURS, "follower", bootstrap=False, retry_join=[theirs.address], **MESH)
-    until(lambda: b"Consul 1.8, which cannot read them" in ours.ask("PUT", "/v1/config", ENTRY)[2])
+    until(
+        lambda: b"Consul 1.8, which cannot read them" in ours.request("PUT", "/v1/config", ENTRY)[2]
+    )

@@ -48,16 +48,16 @@ def both(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[AgentProces
         yield pair
 
 
-def ask(agent: AgentProcess, method: str, target: str, body: str = "") -> tuple[int, str, str]:
-    status, headers, answer = agent.ask(method, target, body)
-    text = re.sub(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f-]{22}", "ID", answer.decode())
+def send(agent: AgentProcess, method: str, target: str, body: str = "") -> tuple[int, str, str]:
+    status, headers, response = agent.request(method, target, body)
+    text = re.sub(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f-]{22}", "ID", response.decode())
     text = re.sub(r'("\w*Index"):( ?)[0-9]+', r"\1:\2N", text)
     return status, headers.get("Content-Type", ""), text
 
 
 def test_the_same_responses(both: tuple[AgentProcess, AgentProcess]) -> None:
     for body in BODIES:
-        created = [ask(agent, "PUT", "/v1/session/create", body) for agent in both]
+        created = [send(agent, "PUT", "/v1/session/create", body) for agent in both]
         if created[1][0] == 400:  # the texts of Go's decoder have more of Go in them than we copy
             created = [(c[0], c[1], c[2].partition(":")[0]) for c in created]
         assert created[0] == created[1], body
@@ -71,13 +71,13 @@ def test_the_same_responses(both: tuple[AgentProcess, AgentProcess]) -> None:
             agent.put(f"/v1/session/destroy/{row['ID']}")
         agent.put("/v1/session/create", {"Name": "only"})
     for method, target in REQUESTS:
-        ours, theirs = (ask(agent, method, target) for agent in both)
+        ours, theirs = (send(agent, method, target) for agent in both)
         assert ours == theirs, (method, target)
     for agent in both:
         (only,) = agent.get("/v1/session/list")
         assert agent.put(f"/v1/kv/k?acquire={only['ID']}", "x") is True
         assert agent.put(f"/v1/session/renew/{only['ID']}")[0]["Name"] == "only"
-    assert ask(both[0], "GET", "/v1/kv/k") == ask(both[1], "GET", "/v1/kv/k")
+    assert send(both[0], "GET", "/v1/kv/k") == send(both[1], "GET", "/v1/kv/k")
 
 
 def create(agent: AgentProcess, **fields: Any) -> str:
@@ -115,12 +115,12 @@ def test_sessions_live_on_when_either_program_takes_over(tmp_path: Path) -> None
         for agent in everyone:
             until(lambda agent=agent: session(agent, kept)[0]["Name"] == "kept")
             assert session(agent, by_ours)[0]["Name"] == "by-ours"
-        held = json.loads(theirs[0].ask("GET", "/v1/kv/lock/kept")[2])[0]
+        held = json.loads(theirs[0].request("GET", "/v1/kv/lock/kept")[2])[0]
         assert held["Session"] == kept
         assert theirs[0].put(f"/v1/session/renew/{kept}")[0]["ID"] == kept
         free = create(theirs[1], Name="free")
         until(lambda: theirs[1].put(f"/v1/kv/lock/short?acquire={free}", "2") is True)
         theirs[0].put(f"/v1/session/destroy/{by_ours}")
-        until(lambda: theirs[1].ask("GET", "/v1/kv/lock/ours")[0] == 404)
+        until(lambda: theirs[1].request("GET", "/v1/kv/lock/ours")[0] == 404)
     finally:
         agents.close()

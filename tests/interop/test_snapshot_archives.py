@@ -31,12 +31,12 @@ def both(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, AgentPr
 
 
 def values(agent: AgentProcess) -> dict[str, str]:
-    found = agent.ask("GET", "/v1/kv/?recurse")
+    found = agent.request("GET", "/v1/kv/?recurse")
     return {row["Key"]: row["Value"] for row in agent.get("/v1/kv/?recurse")} if found[2] else {}
 
 
 def wipe(agent: AgentProcess) -> None:
-    assert agent.ask("DELETE", "/v1/kv/?recurse")[0] == 200
+    assert agent.request("DELETE", "/v1/kv/?recurse")[0] == 200
 
 
 def saved(agent: AgentProcess, path: Path, command: tuple[str, ...] = OURS) -> Path:
@@ -143,10 +143,10 @@ def test_damaged_archives_are_refused_alike_and_change_nothing(
         bad.write_bytes(data)
         inspected = [ours.cli(c, "snapshot", "inspect", str(bad)) for c in (OURS, THEIRS)]
         assert inspected[0][0] == inspected[1][0] == 1, name
-        answers = [a.ask("PUT", "/v1/snapshot", data) for a in (ours, theirs)]
-        assert answers[0][0] == answers[1][0] == 500, name
+        responses = [a.request("PUT", "/v1/snapshot", data) for a in (ours, theirs)]
+        assert responses[0][0] == responses[1][0] == 500, name
         # Which file is missed first is up to Go's map.
-        mine, real = (re.sub('missing for ".*"', "", a[2].decode()) for a in answers)
+        mine, real = (re.sub('missing for ".*"', "", a[2].decode()) for a in responses)
         assert mine == real or ("tar header" in real and "tar" in mine), name
         assert values(ours) == before, name
         assert not [r for r in inspected if "Error verifying snapshot: " not in r[2]], name
@@ -166,13 +166,13 @@ def test_http_head(both: dict[str, AgentProcess]) -> None:
     for target in ("/v1/snapshot", "/v1/snapshot?stale"):
         heads = []
         for agent in both.values():
-            status, headers, body = agent.ask("GET", target)
+            status, headers, body = agent.request("GET", target)
             assert body[:2] == b"\x1f\x8b"
             heads.append((status, {k: v for k, v in headers.items() if k not in VARIES}))
         assert heads[0] == heads[1]
-    answers = [a.ask("PUT", "/v1/snapshot?stale", b"x") for a in both.values()]
-    assert answers[0][0] == answers[1][0] == 500
-    assert answers[0][2] == answers[1][2]
-    answers = [a.ask("POST", "/v1/snapshot", b"x") for a in both.values()]
-    assert answers[0][0] == answers[1][0] == 405
-    assert answers[0][2] == answers[1][2]
+    responses = [a.request("PUT", "/v1/snapshot?stale", b"x") for a in both.values()]
+    assert responses[0][0] == responses[1][0] == 500
+    assert responses[0][2] == responses[1][2]
+    responses = [a.request("POST", "/v1/snapshot", b"x") for a in both.values()]
+    assert responses[0][0] == responses[1][0] == 405
+    assert responses[0][2] == responses[1][2]

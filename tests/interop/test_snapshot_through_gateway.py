@@ -81,7 +81,7 @@ def test_saved_and_restored_from_afar(command: tuple[str, ...], tmp_path: Path) 
         ready(server)
         server.put("/v1/kv/kept", "1")
         uvloop.run(main(server.address))
-        assert server.ask("GET", "/v1/kv/kept")[0] == 200
-        assert server.ask("GET", "/v1/kv/goes")[0] == 404
+        assert server.request("GET", "/v1/kv/kept")[0] == 200
+        assert server.request("GET", "/v1/kv/goes")[0] == 404
     finally:
         agents.close()

@@ -21,7 +21,7 @@ class Api:
         """The answer as JSON, or as text; whatever the status."""
         mark = "&" if "?" in target else "?"
         token = f"{mark}token={self.token}" if self.token else ""
-        status, _, answer = self.agent.ask(method, target + token, body, timeout)
+        status, _, answer = self.agent.request(method, target + token, body, timeout)
         if status != 200:
             print(method, target, status, answer[:120])
         try:

@@ -56,8 +56,8 @@ class Api:
         connection = _Connection(self._connect, timeout_s or self._timeout_s)
         try:
             connection.request(method, path, body, {**self._headers, **(headers or {})})
-            answer = connection.getresponse()
-            return answer.status, dict(answer.getheaders()), answer.read()
+            response = connection.getresponse()
+            return response.status, dict(response.getheaders()), response.read()
         except http.client.HTTPException as error:
             raise OSError(f"no answer to {path}: {error!r}") from error
         finally:
@@ -82,9 +82,9 @@ class Api:
 
     def kv_put(self, key: str, value: str, **params: object) -> None:
         """Writes a key. Raises ApiError, OSError."""
-        answer = self._ok("PUT", f"/v1/kv/{quote(key)}", params, value.encode())
-        if answer.strip() != b"true":
-            raise OSError(f"the write of {key} was answered with {answer!r}")
+        response = self._ok("PUT", f"/v1/kv/{quote(key)}", params, value.encode())
+        if response.strip() != b"true":
+            raise OSError(f"the write of {key} was answered with {response!r}")
 
     def kv_get(self, key: str, **params: object) -> str:
         """Returns the value of a key. Raises ApiError (404 if there is no such key), OSError."""
@@ -93,7 +93,7 @@ class Api:
 
     def _ok(self, method: str, path: str, params: dict[str, object], body: bytes | None) -> bytes:
         query = f"?{urlencode(params)}" if params else ""
-        status, _, answer = self.request(method, path + query, body)
+        status, _, response = self.request(method, path + query, body)
         if status != 200:
-            raise ApiError(status, f"{method} {path}{query}: {answer.decode(errors='replace')}")
-        return answer
+            raise ApiError(status, f"{method} {path}{query}: {response.decode(errors='replace')}")
+        return response

@@ -18,18 +18,20 @@ def serve(name: str, address: tuple[str, int]) -> None:
     """Answers until the process ends. Connections stay open between requests."""
     with socket.create_server(address) as listener:
         while True:
-            threading.Thread(target=_answer, args=(name, listener.accept()[0]), daemon=True).start()
+            threading.Thread(
+                target=_respond, args=(name, listener.accept()[0]), daemon=True
+            ).start()
 
 
-def _answer(name: str, connection: socket.socket) -> None:
+def _respond(name: str, connection: socket.socket) -> None:
     with contextlib.suppress(OSError, ValueError), connection, connection.makefile("rb") as reader:
         while line := reader.readline(8192):
             _, path, _ = line.decode().split()
             headers = {key.lower(): text for key, text in http.client.parse_headers(reader).items()}
             body = reader.read(int(headers.get("content-length", 0))).decode()
             echo = json.dumps({"name": name, "path": path, "headers": headers, "body": body})
-            answer = f"HTTP/1.1 200 OK\r\nContent-Length: {len(echo)}\r\n\r\n{echo}"
-            connection.sendall(answer.encode())
+            respond = f"HTTP/1.1 200 OK\r\nContent-Length: {len(echo)}\r\n\r\n{echo}"
+            connection.sendall(respond.encode())
 
 
 if __name__ == "__main__":

@@ -129,9 +129,9 @@ class LoopbackNetwork:
         silent = True
         for host in self._hosts:
             if host.is_server:
-                answers = [port for port in (8300, 8302) if _listens(host.wan, port)]
-                silent = silent and not answers
-                lines.append(f"{host.name} at {host.wan}: {answers or 'nothing listens'}")
+                responses = [port for port in (8300, 8302) if _listens(host.wan, port)]
+                silent = silent and not responses
+                lines.append(f"{host.name} at {host.wan}: {responses or 'nothing listens'}")
         return Evidence(silent and not seen.direct and seen.samples > 0, tuple(lines))
 
 
@@ -161,7 +161,7 @@ class _Observer(threading.Thread):
             for pid, server in list(self.servers.items()):
                 for inode in _sockets_of(pid):
                     if inode in rows:
-                        self._judge(server, owners.get(rows[inode][0]), *rows[inode], inode)
+                        self._classify(server, owners.get(rows[inode][0]), *rows[inode], inode)
             self.seen.samples += 1
 
     def stop(self) -> None:
@@ -169,7 +169,9 @@ class _Observer(threading.Thread):
         if self.is_alive():
             self.join()
 
-    def _judge(self, server: Host, peer: Host | None, address: str, port: int, inode: str) -> None:
+    def _classify(
+        self, server: Host, peer: Host | None, address: str, port: int, inode: str
+    ) -> None:
         # Connections to a server always come from 127.0.0.1. So they are classified by the process that
         # opened them.
         if peer is None or (peer.is_server and peer.dc_number == server.dc_number):

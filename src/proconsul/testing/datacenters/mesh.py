@@ -27,7 +27,7 @@ from proconsul.testing.datacenters.spec import Host
 from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.datacenters.world import World
 
-PATIENCE_S = waiting.PATIENCE_S
+WAIT_TIMEOUT_S = waiting.WAIT_TIMEOUT_S
 _FIRST_PORT = 22000
 Json = Mapping[str, Any]
 
@@ -48,10 +48,10 @@ def call(api: Api, path: str = "/", body: str = "", headers: Json | None = None)
     Raises OSError, which is an ApiError if a proxy has answered.
     """
     method = "POST" if body else "GET"
-    status, _, answer = api.request(method, path, body.encode() or None, headers=headers)
+    status, _, response = api.request(method, path, body.encode() or None, headers=headers)
     if status != 200:
-        raise ApiError(status, answer.decode(errors="replace"))
-    return dict(json.loads(answer))
+        raise ApiError(status, response.decode(errors="replace"))
+    return dict(json.loads(response))
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +73,7 @@ class Instance:
         """Calls an upstream on a new connection. Returns the ID of the instance. Raises OSError."""
         return str(call(self.upstreams[destination])["name"])
 
-    def reaches(self, destination: str, instance: str, timeout_s: float = PATIENCE_S) -> None:
+    def reaches(self, destination: str, instance: str, timeout_s: float = WAIT_TIMEOUT_S) -> None:
         """Waits until the instance with this ID answers a call. Raises WorldError."""
 
         def check() -> None:
@@ -82,7 +82,7 @@ class Instance:
 
         until(check, f"{self.id} reaches {instance}", timeout_s)
 
-    def is_refused(self, destination: str, timeout_s: float = PATIENCE_S) -> OSError:
+    def is_refused(self, destination: str, timeout_s: float = WAIT_TIMEOUT_S) -> OSError:
         """Waits until a call fails, and returns its error. Raises WorldError."""
 
         def check() -> OSError:
@@ -177,7 +177,7 @@ class Mesh:
     def register(self, host: Host, definition: Json, token: str | None = None) -> None:
         """Registers a service with the host's agent. Raises WorldError."""
         api, what = self.world.api(host, token=token), f"{definition['Name']} is registered"
-        until(lambda: api.put("/v1/agent/service/register", definition), what, PATIENCE_S)
+        until(lambda: api.put("/v1/agent/service/register", definition), what, WAIT_TIMEOUT_S)
 
     def token(self, *services: str) -> str:
         """Returns a new token with these service identities, or "" without ACLs. Raises WorldError."""
@@ -191,7 +191,7 @@ class Mesh:
             for server in self.world.servers():
                 self.world.api(server).get(f"/v1/acl/token/{token['AccessorID']}", stale=1)
 
-        until(is_replicated, "all servers have the new token", PATIENCE_S)
+        until(is_replicated, "all servers have the new token", WAIT_TIMEOUT_S)
         return str(token["SecretID"])
 
     def configure(self, kind: str, name: str, **fields: object) -> None:

@@ -14,7 +14,7 @@ from pathlib import Path
 from proconsul.pki import certs
 from proconsul.testing.datacenters.api import Api
 from proconsul.testing.datacenters.spec import AclSpec, Host
-from proconsul.testing.datacenters.waiting import PATIENCE_S, until
+from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, until
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +92,7 @@ intentions.
 """
 
 
-def make_tokens(api: Api, acl: AclSpec, timeout_s: float = PATIENCE_S) -> None:
+def make_tokens(api: Api, acl: AclSpec, timeout_s: float = WAIT_TIMEOUT_S) -> None:
     """Creates the tokens and their policies as soon as the primary has a leader.
 
     `api` is that of an agent in the primary. Raises WorldError.

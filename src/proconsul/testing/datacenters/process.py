@@ -82,11 +82,11 @@ class Process:
             return f"no log: {error}"
 
 
-def end_all(processes: Sequence[Process], patience_s: float = 5.0) -> None:
-    """Sends SIGTERM to all, and after `patience_s` SIGKILL to those that still run."""
+def end_all(processes: Sequence[Process], timeout_s: float = 5.0) -> None:
+    """Sends SIGTERM to all, and after `timeout_s` SIGKILL to those that still run."""
     for process in processes:
         process.signal(signal.SIGTERM)
-    deadline = time.monotonic() + patience_s
+    deadline = time.monotonic() + timeout_s
     for process in processes:
         process.wait(max(0.0, deadline - time.monotonic()))
     for process in processes:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from proconsul.testing.datacenters.spec import Host, WorldError
-from proconsul.testing.datacenters.waiting import PATIENCE_S, Missing, until
+from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing, until
 from proconsul.testing.datacenters.world import World
 
 ALIVE = 1
@@ -48,7 +48,7 @@ def steps(world: World) -> Iterator[Step]:
     )
 
 
-def whole(world: World, timeout_s: float = PATIENCE_S) -> None:
+def whole(world: World, timeout_s: float = WAIT_TIMEOUT_S) -> None:
     """Checks that the federation works in every direction. Raises WorldError."""
     for prove in (leaders, wan_alive, federation_states, kv):
         prove(world, timeout_s)

@@ -13,7 +13,7 @@ from proconsul.testing.datacenters import netns
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
 from proconsul.testing.datacenters.spec import Host
 
-ANSWER_BYTES_MAX = 1 << 20
+RESPONSE_BYTES_MAX = 1 << 20
 
 
 class NotSentError(OSError):
@@ -21,7 +21,7 @@ class NotSentError(OSError):
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class Response:
     """An agent's response."""
 
     status: int
@@ -39,7 +39,7 @@ class Traffic:
 
     async def request(
         self, host: Host, method: str, path: str, body: bytes = b"", timeout_s: float = 10.0
-    ) -> Answer:
+    ) -> Response:
         """Sends one request.
 
         Raises `NotSentError`. Another `OSError`, such as `TimeoutError`, means that the agent may have
@@ -62,12 +62,12 @@ class Traffic:
                 data = b""
                 while chunk := await loop.sock_recv(sock, 65536):
                     data += chunk
-                    if len(data) > ANSWER_BYTES_MAX:
+                    if len(data) > RESPONSE_BYTES_MAX:
                         raise OSError(f"{host.name}: the answer to {path} is too large")
         return _parsed(host, data)
 
 
-def _parsed(host: Host, data: bytes) -> Answer:
+def _parsed(host: Host, data: bytes) -> Response:
     head, found, body = data.partition(b"\r\n\r\n")
     first, *lines = head.decode("latin-1").split("\r\n")
     fields = (line.partition(":") for line in lines)
@@ -75,4 +75,4 @@ def _parsed(host: Host, data: bytes) -> Answer:
     length = headers.get("content-length", "")
     if not found or not length.isdecimal() or len(body) != int(length):
         raise OSError(f"{host.name}: the connection ended within an answer: {data[:80]!r}")
-    return Answer(int(first.split()[1]), headers, body)
+    return Response(int(first.split()[1]), headers, body)

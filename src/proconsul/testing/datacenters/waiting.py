@@ -10,7 +10,7 @@ from proconsul.testing.datacenters.spec import WorldError
 
 T = TypeVar("T")
 
-PATIENCE_S = 120.0
+WAIT_TIMEOUT_S = 120.0
 """The usual deadline. It only ends waits that are hopeless: gossip repairs a loss within two minutes."""
 
 
@@ -21,7 +21,7 @@ class Missing(Exception):
 def until(
     condition: Callable[[], T],
     what: str,
-    timeout_s: float = PATIENCE_S,
+    timeout_s: float = WAIT_TIMEOUT_S,
     interval_s: float = 0.05,
 ) -> T:
     """Returns the result of `condition` as soon as it raises neither Missing nor OSError.

@@ -28,7 +28,7 @@ from proconsul.testing.datacenters.process import Process, end_all
 from proconsul.testing.datacenters.programs import Programs
 from proconsul.testing.datacenters.spec import Host, Role, Software, WorldError, WorldSpec
 from proconsul.testing.datacenters.static_envoy import registration, write_static
-from proconsul.testing.datacenters.waiting import PATIENCE_S, until
+from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, until
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,9 +183,9 @@ class World:
         if host.is_server:
             self._tell_watch()
 
-    def start_envoy(self, host: Host, timeout_s: float = PATIENCE_S) -> None:
+    def start_envoy(self, host: Host, timeout_s: float = WAIT_TIMEOUT_S) -> None:
         """(Re)starts the gateway as soon as the host's agent answers."""
-        until(lambda: self._agent_answers(host), f"the agent of {host.name} answers", timeout_s)
+        until(lambda: self._agent_responds(host), f"the agent of {host.name} answers", timeout_s)
         if host.software is Software.CONSUL:
             ports = self.network.ports(host)
             binds = [host.lan] if ports.bind == "0.0.0.0" else [host.lan, host.wan]
@@ -301,7 +301,7 @@ class World:
             self.names.serve(self.network.namespace(host))
             self.network.use_resolver(host, self.names.address)
 
-    def _agent_answers(self, host: Host) -> None:
+    def _agent_responds(self, host: Host) -> None:
         if not self.agent(host).running:
             raise WorldError(f"the agent of {host.name} has ended:\n{self.agent(host).tail()}")
         # A secondary knows a token's permissions only after it has reached the primary

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from agent_support import OURS, THEIRS, Agents, needs_consul, until
-from dns_support import Ask, exchange, plain
+from dns_support import DnsQuery, exchange, plain
 
 pytestmark = needs_consul
 MASTER = "6bd2d3c0-6b7f-4c2e-b2a6-b9c8b8b9b900"
@@ -65,7 +65,7 @@ def _fill(agent: Any) -> None:
     policy = agent.put(_as("/v1/acl/policy"), {"Name": "some", "Rules": RULES})["ID"]
     agent.put(_as("/v1/acl/token"), {"SecretID": SOME, "Policies": [{"ID": policy}]})
     for query in QUERIES:
-        assert agent.ask("POST", _as("/v1/query"), query)[0] == 200
+        assert agent.request("POST", _as("/v1/query"), query)[0] == 200
 
 
 def test_the_default_tokens_permissions_decide(pair: list[Any]) -> None:
@@ -77,16 +77,17 @@ def test_the_default_tokens_permissions_decide(pair: list[Any]) -> None:
         for agent in pair:
             agent.put(_as("/v1/agent/token/default"), {"Token": token})
         asks = [
-            Ask(f"{name}.consul", kind) for name, kind in itertools.product(names, ("A", "SRV"))
+            DnsQuery(f"{name}.consul", kind)
+            for name, kind in itertools.product(names, ("A", "SRV"))
         ]
-        asks += [Ask("1.0.1.10.in-addr.arpa", "PTR"), Ask("3.0.1.10.in-addr.arpa", "PTR"),
-                 Ask("consul", "NS")]  # fmt: skip
-        for ask in asks:
-            ours, theirs = (plain(exchange(a.address, ask.packed()), a.address) for a in pair)
-            if ask.kind == "PTR" and not theirs["answer"]:  # NXDOMAIN here, SERVFAIL there
+        asks += [DnsQuery("1.0.1.10.in-addr.arpa", "PTR"), DnsQuery("3.0.1.10.in-addr.arpa", "PTR"),
+                 DnsQuery("consul", "NS")]  # fmt: skip
+        for query in asks:
+            ours, theirs = (plain(exchange(a.address, query.packed()), a.address) for a in pair)
+            if query.kind == "PTR" and not theirs["answer"]:  # NXDOMAIN here, SERVFAIL there
                 assert (ours["rcode"], ours["answer"]) == (3, [])
             elif ours != theirs:
-                different.append((token, ask, ours, theirs))
+                different.append((token, query, ours, theirs))
     assert not different, "\n".join(map(str, different))
 
 
@@ -106,7 +107,7 @@ def test_permissions_for_queries_are_those_of_consul(pair: list[Any]) -> None:
             if token == MASTER and method != "GET":
                 continue
             seen = [
-                _seen(agent.ask(method, _as(path.format(id=known[name]), token), body))
+                _seen(agent.request(method, _as(path.format(id=known[name]), token), body))
                 for agent, known in zip(pair, ids, strict=True)
             ]
             if seen[0] != seen[1]:

@@ -16,7 +16,7 @@ from e2e_support import first_servers, pairs, settles
 
 from proconsul.testing.datacenters.api import Api, ApiError
 from proconsul.testing.datacenters.spec import Host
-from proconsul.testing.datacenters.waiting import PATIENCE_S, Missing, until
+from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing, until
 from proconsul.testing.datacenters.world import World
 
 
@@ -29,7 +29,7 @@ def everywhere(world: World, read: Callable[[Api], Any], wanted: Any, what: str)
             if found != wanted:
                 raise Missing(f"{server.label} has {found}, not {wanted}")
 
-        until(check, f"{what} at {server.label}", PATIENCE_S)
+        until(check, f"{what} at {server.label}", WAIT_TIMEOUT_S)
 
 
 def _field(name: str, path: str, **params: object) -> Callable[[Api], Any]:
@@ -81,7 +81,7 @@ def acls_reach_all_and_hold(world: World) -> None:
         api.put("/v1/acl/role", {"Name": f"r{number}", "Policies": [{"Name": f"p{number}"}]})
         api.put("/v1/acl/token", {"SecretID": secret, "Roles": [{"Name": f"r{number}"}]})
         for here, there in pairs(world):
-            until(partial(_permitted, world, here, there, key, secret), "the token", PATIENCE_S)
+            until(partial(_permitted, world, here, there, key, secret), "the token", WAIT_TIMEOUT_S)
             assert not until(partial(_may, world, here, there, "other", secret), "an answer")
             assert not until(partial(_may, world, here, there, key, ""), "an answer"), "anonymous"
 
@@ -109,7 +109,7 @@ def replicated(world: World, server: Host) -> None:
 
 def acl_replication_tells_the_truth(world: World) -> None:
     for server in first_servers(world):
-        until(partial(replicated, world, server), f"{server.label} says so", PATIENCE_S)
+        until(partial(replicated, world, server), f"{server.label} says so", WAIT_TIMEOUT_S)
 
 
 def active_root(api: Api) -> Mapping[str, Any]:
@@ -155,7 +155,7 @@ def roots_agree_and_leaves_chain_to_them(world: World) -> None:
     active = active_id(world.api(first_servers(world)[0]))
     everywhere(world, active_id, active, "the active root")
     for server in first_servers(world):
-        until(partial(leaf_chains, world, server, "web"), "a leaf that chains", PATIENCE_S)
+        until(partial(leaf_chains, world, server, "web"), "a leaf that chains", WAIT_TIMEOUT_S)
 
 
 CHECKS: tuple[Callable[[World], None], ...] = (

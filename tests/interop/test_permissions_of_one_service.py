@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from acl_support import MASTER, acl_ready, acls, answer, call
+from acl_support import MASTER, acl_ready, acls, call, call_json
 from agent_support import OURS, AgentProcess, Agents, until
 
 from proconsul.cli.main import main
@@ -45,12 +45,12 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
     try:
         server = acl_ready(agents.server(OURS, "s1", **acls(agent=MASTER)))
         far = {"Node": "far", "Address": "10.0.0.9"}
-        answer(server, "PUT", "/v1/catalog/register",
+        call_json(server, "PUT", "/v1/catalog/register",
                {**far, "Service": DB, "Check": {**CHECK, "ServiceID": "db-9"}})  # fmt: skip
-        answer(server, "PUT", "/v1/catalog/register",
+        call_json(server, "PUT", "/v1/catalog/register",
                {**far, "Service": {"ID": "web-1", "Service": "web"}})  # fmt: skip
         for name in ("db-9", "web-1"):
-            answer(server, "PUT", "/v1/agent/service/register",
+            call_json(server, "PUT", "/v1/agent/service/register",
                    {"ID": name, "Name": name[:-2], "Check": {"TTL": "1h", "Status": "passing"}})  # fmt: skip
         yield server
     finally:
@@ -58,14 +58,14 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
 
 
 def _of_db(agent: AgentProcess) -> Any:
-    return answer(agent, "GET", "/v1/health/service/db")
+    return call_json(agent, "GET", "/v1/health/service/db")
 
 
 def test_nothing_of_another_service_changes(agent: AgentProcess) -> None:
     until(lambda: len(_of_db(agent)) == 2)
-    answer(agent, "PUT", "/v1/acl/policy", {"Name": "web", "Rules": WEB})
-    secret = answer(agent, "PUT", "/v1/acl/token", {"Policies": [{"Name": "web"}]})["SecretID"]
-    before = _of_db(agent), answer(agent, "GET", "/v1/agent/checks")
+    call_json(agent, "PUT", "/v1/acl/policy", {"Name": "web", "Rules": WEB})
+    secret = call_json(agent, "PUT", "/v1/acl/token", {"Policies": [{"Name": "web"}]})["SecretID"]
+    before = _of_db(agent), call_json(agent, "GET", "/v1/agent/checks")
     for path, body in ATTEMPTS:
         status, _, text = call(agent, "PUT", path, body, secret)
         assert (status in (403, 409), "Permission denied" in text) == (True, True), (
@@ -73,20 +73,22 @@ def test_nothing_of_another_service_changes(agent: AgentProcess) -> None:
             body,
             text,
         )
-    assert (_of_db(agent), answer(agent, "GET", "/v1/agent/checks")) == before
+    assert (_of_db(agent), call_json(agent, "GET", "/v1/agent/checks")) == before
     own = _txn("Service", "set", Node="far", Service={"ID": "web-1", "Service": "web", "Port": 80})
     assert call(agent, "PUT", *own, secret)[0] == 200
 
 
 def test_an_agent_registers_a_mesh_gateway_only_under_the_name_of_one(agent: AgentProcess) -> None:
-    token = answer(agent, "PUT", "/v1/acl/token", {"ServiceIdentities": [{"ServiceName": "edge"}]})
+    token = call_json(
+        agent, "PUT", "/v1/acl/token", {"ServiceIdentities": [{"ServiceName": "edge"}]}
+    )
     path, gateway = "/v1/agent/service/register", {"Kind": "mesh-gateway", "Port": 8443}
     status, _, text = call(agent, "PUT", path, {**gateway, "Name": "edge"}, token["SecretID"])
     assert (status, "Missing mesh:write" in text) == (403, True)
     migrated = {"Node": "far", "SkipNodeUpdate": True, "Service": {**gateway, "Service": "edge"}}
-    answer(agent, "PUT", "/v1/catalog/register", migrated)
+    call_json(agent, "PUT", "/v1/catalog/register", migrated)
     assert call(agent, "PUT", path, {**gateway, "Name": "edge"}, token["SecretID"])[0] == 200
-    until(lambda: len(answer(agent, "GET", "/v1/catalog/service/edge")) == 2)
+    until(lambda: len(call_json(agent, "GET", "/v1/catalog/service/edge")) == 2)
 
 
 def test_a_misspelt_resource_is_reported(

@@ -12,7 +12,7 @@ from agent_support import AgentProcess, both_alone, needs_consul, until
 
 pytestmark = needs_consul
 HEADERS = ("X-Cache", "Age", "X-Consul-Effective-Consistency")
-Answer = tuple[int, dict[str, str | None], bytes]
+Response = tuple[int, dict[str, str | None], bytes]
 
 
 @pytest.fixture(scope="module")
@@ -23,7 +23,7 @@ def agents(
         yield pair
 
 
-def ask(agent: AgentProcess, target: str, control: str = "") -> Answer:
+def send(agent: AgentProcess, target: str, control: str = "") -> Response:
     connection = http.client.HTTPConnection(agent.address, 8500, timeout=60)
     try:
         connection.request("GET", target, headers={"Cache-Control": control} if control else {})
@@ -59,8 +59,8 @@ TARGETS = (
 
 @pytest.mark.parametrize("target", TARGETS)
 def test_same_headers_and_errors(agents: tuple[AgentProcess, AgentProcess], target: str) -> None:
-    answers = [[ask(agent, target, control)[:2] for control in CONTROLS] for agent in agents]
-    assert answers[0] == answers[1]
+    responses = [[send(agent, target, control)[:2] for control in CONTROLS] for agent in agents]
+    assert responses[0] == responses[1]
 
 
 @pytest.mark.parametrize(
@@ -76,7 +76,7 @@ def test_same_headers_and_errors(agents: tuple[AgentProcess, AgentProcess], targ
     ],
 )
 def test_same_errors(agents: tuple[AgentProcess, AgentProcess], target: str, control: str) -> None:
-    ours, theirs = (ask(agent, target, control) for agent in agents)
+    ours, theirs = (send(agent, target, control) for agent in agents)
     assert ours[0] == theirs[0]
     assert ours[1] == theirs[1]
     if "nowhere" not in target:  # ours says which datacenter it does not know
@@ -88,11 +88,11 @@ def test_changes_arrive_and_wake_who_waits(
     agents: tuple[AgentProcess, AgentProcess], which: int
 ) -> None:
     agent, target = agents[which], "/v1/health/service/news?cached"
-    assert ask(agent, target)[2].strip() == b"[]"
+    assert send(agent, target)[2].strip() == b"[]"
     index = agent.index(target)
-    found: list[Answer] = []
+    found: list[Response] = []
     waiting = threading.Thread(
-        target=lambda: found.append(ask(agent, f"{target}&index={index}&wait=10m"))
+        target=lambda: found.append(send(agent, f"{target}&index={index}&wait=10m"))
     )
     waiting.start()
     time.sleep(0.05)
@@ -103,14 +103,14 @@ def test_changes_arrive_and_wake_who_waits(
     # It is a hit if the change overtook the request.
     assert (headers["X-Cache"], headers["Age"]) in {("MISS", None), ("HIT", "seconds")}
     assert b"news" in body
-    until(lambda: b"news" in ask(agent, target)[2])
-    assert ask(agent, target)[1]["X-Cache"] == "HIT"
+    until(lambda: b"news" in send(agent, target)[2])
+    assert send(agent, target)[1]["X-Cache"] == "HIT"
 
 
 def test_waiting_ends_in_time(agents: tuple[AgentProcess, AgentProcess]) -> None:
     for agent in agents:
         target = "/v1/catalog/service/later?cached"
-        ask(agent, target)
+        send(agent, target)
         index = agent.index(target)
-        status, headers, body = ask(agent, f"{target}&index={index}&wait=200ms")
+        status, headers, body = send(agent, f"{target}&index={index}&wait=200ms")
         assert (status, headers["X-Cache"], body.strip()) == (200, "MISS", b"[]")

@@ -68,7 +68,7 @@ _INTERRUPTED = re.compile(
 )
 
 
-def estate(
+def deployment(
     *software: Software,
     servers: int = 1,
     gateways: int = 1,
@@ -79,7 +79,7 @@ def estate(
     The second one has so many `servers`, the others one. `more` is configuration.
     """
     # With a multiplier of 1, a pause of half a second deposes the leader of several servers.
-    patient = {"performance": {"raft_multiplier": 5}} if servers > 1 else {}
+    long_timeouts = {"performance": {"raft_multiplier": 5}} if servers > 1 else {}
     datacenters = [
         DatacenterSpec(
             f"dc{n}",
@@ -87,7 +87,7 @@ def estate(
             gateways=gateways,
             software=s,
             routed=not gateways,
-            agent_config=patient if n == 2 else {},
+            agent_config=long_timeouts if n == 2 else {},
         )
         for n, s in enumerate(software, 1)
     ]

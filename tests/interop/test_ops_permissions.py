@@ -67,29 +67,31 @@ class Secured:
         self.agent = agent
         self.tokens = {"nothing": "", "all": MASTER, "none such": MASTER.replace("1", "9")}
 
-    def ask(self, method: str, target: str, body: Any, token: str) -> tuple[int, Any, bytes]:
+    def request(self, method: str, target: str, body: Any, token: str) -> tuple[int, Any, bytes]:
         separator = "&" if "?" in target else "?"
-        return self.agent.ask(method, f"{target}{separator}token={token}", body)
+        return self.agent.request(method, f"{target}{separator}token={token}", body)
 
     def ready(self) -> bool:
         """Both the leader and the agent itself have told the catalog of the node."""
-        told = self.ask("GET", "/v1/internal/ui/node/vm", None, MASTER)[2]
+        told = self.request("GET", "/v1/internal/ui/node/vm", None, MASTER)[2]
         return all(word in told for word in (b"serfHealth", b"wan_ipv4", b"raft_version"))
 
     def fill(self) -> None:
         for number, (name, rules) in enumerate(RULES.items()):
             policy = {"Name": f"p{number}", "Rules": rules}
-            assert self.ask("PUT", "/v1/acl/policy", policy, MASTER)[0] == 200
-            made = self.ask("PUT", "/v1/acl/token", {"Policies": [{"Name": f"p{number}"}]}, MASTER)
+            assert self.request("PUT", "/v1/acl/policy", policy, MASTER)[0] == 200
+            made = self.request(
+                "PUT", "/v1/acl/token", {"Policies": [{"Name": f"p{number}"}]}, MASTER
+            )
             self.tokens[name] = json.loads(made[2])["SecretID"]
         node = {"Node": "n1", "Address": "10.0.0.1", "Service": {"Service": "db"}}
-        assert self.ask("PUT", "/v1/catalog/register", node, MASTER)[0] == 200
+        assert self.request("PUT", "/v1/catalog/register", node, MASTER)[0] == 200
         for key in ("stays/1", "stays/2"):
-            assert self.ask("PUT", f"/v1/kv/{key}", "x", MASTER)[0] == 200
+            assert self.request("PUT", f"/v1/kv/{key}", "x", MASTER)[0] == 200
 
     def plain(self, method: str, target: str, body: Any, name: str) -> tuple[int, Any, str]:
         """A response without what differs from agent to agent."""
-        status, headers, raw = self.ask(method, target, body, self.tokens[name])
+        status, headers, raw = self.request(method, target, body, self.tokens[name])
         text = raw.decode().replace(self.agent.address, "ADDRESS")
         text = re.sub(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f-]{22}", "ID", text)
         text = re.sub(r'((?:Index|LTime|LastContact)": ?|modify index )\d+', r"\1N", text)

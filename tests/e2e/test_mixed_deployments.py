@@ -20,6 +20,8 @@ from functools import partial
 from typing import Any
 
 import pytest
+from deployment_checks import CHECKS, acls_are_ready, active_id, everywhere, leaf_chains, replicated
+from deployments import OURS, SURE_GOSSIP, THEIRS, LogMark, deployment, run_by
 from e2e_support import (
     first_servers,
     gateways_pass,
@@ -30,15 +32,13 @@ from e2e_support import (
     settles,
     status_shows,
 )
-from estate_checks import CHECKS, acls_are_ready, active_id, everywhere, leaf_chains, replicated
-from estates import OURS, SURE_GOSSIP, THEIRS, LogMark, estate, run_by
 from typing_extensions import override
 
 from proconsul.pki import certs
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
 from proconsul.testing.datacenters.spec import Host, WorldError, WorldSpec
-from proconsul.testing.datacenters.waiting import PATIENCE_S, Missing, until
+from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing, until
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds, running_world
 
@@ -64,7 +64,7 @@ FORGETFUL: Mapping[str, object] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Estates:
+class Deployments:
     """The mixed worlds by who is the primary, since when they are whole, and the yardstick."""
 
     worlds: Mapping[str, World]
@@ -81,7 +81,7 @@ class Pure(threading.Thread):
     world stop with the thread that started them."""
 
     def __init__(self, spec: WorldSpec) -> None:
-        super().__init__(name="pure estate", daemon=True)
+        super().__init__(name="pure deployment", daemon=True)
         self._spec = spec
         self._ready, self._done = threading.Event(), threading.Event()
         self._world: World | None = None
@@ -119,35 +119,35 @@ class Pure(threading.Thread):
 
 
 @pytest.fixture(scope="module")
-def estates(worlds: Worlds) -> Iterator[Estates]:
+def deployments(worlds: Worlds) -> Iterator[Deployments]:
     with contextlib.ExitStack() as stack:
-        pure = Pure(estate(THEIRS, THEIRS))
+        pure = Pure(deployment(THEIRS, THEIRS))
         pure.start()
         stack.callback(pure.close)
         found = {
-            name: stack.enter_context(worlds(estate(*software, servers=3, more=FORGETFUL)))
+            name: stack.enter_context(worlds(deployment(*software, servers=3, more=FORGETFUL)))
             for name, software in KINDS.items()
         }
         for name, world in found.items():
-            measured(f"{name}: whole", partial(proof.whole, world, PATIENCE_S), PATIENCE_S)
+            measured(f"{name}: whole", partial(proof.whole, world, WAIT_TIMEOUT_S), WAIT_TIMEOUT_S)
         for world in found.values():
             gateways_pass(world)
             acls_are_ready(world)
         # Suspicions from the time without gateways cannot be seen, so they have to run out.
         time.sleep(SUSPECTED_S)
         for world in found.values():
-            proof.wan_alive(world, PATIENCE_S)
+            proof.wan_alive(world, WAIT_TIMEOUT_S)
         marks = {name: LogMark.now(world) for name, world in found.items()}
-        yield Estates(found, marks, time.monotonic(), pure)
+        yield Deployments(found, marks, time.monotonic(), pure)
 
 
 # What a healthy federation does
 
 
 @pytest.fixture(params=KINDS)
-def world(estates: Estates, request: pytest.FixtureRequest) -> World:
+def world(deployments: Deployments, request: pytest.FixtureRequest) -> World:
     """Each of the mixed deployments."""
-    return estates.worlds[request.param]
+    return deployments.worlds[request.param]
 
 
 def test_datacenters_and_members_agree(world: World) -> None:
@@ -168,11 +168,11 @@ def test_datacenters_and_members_agree(world: World) -> None:
         return True
 
     for server in world.servers():
-        until(lambda server=server: agreed(server), f"{server.name} agrees", PATIENCE_S)
+        until(lambda server=server: agreed(server), f"{server.name} agrees", WAIT_TIMEOUT_S)
 
 
 def test_service_and_federation_status(world: World) -> None:
-    proof.service(world, PATIENCE_S)
+    proof.service(world, WAIT_TIMEOUT_S)
     for server in run_by(world, OURS):
         if server.is_server:
             status_shows(world, server, 0)
@@ -234,8 +234,8 @@ def test_gossip_key_is_rotated(world: World) -> None:
             # Each by another datacenter, ours or theirs
             api = world.api(first_servers(world)[step], 30.0)
             body = json.dumps({"Key": key}).encode()
-            status, _, answer = api.request(method, "/v1/operator/keyring", body)
-            assert status == 200, answer
+            status, _, response = api.request(method, "/v1/operator/keyring", body)
+            assert status == 200, response
         keys = {
             (row["Datacenter"], row["WAN"], key, count == row["NumNodes"])
             for server in first_servers(world)
@@ -246,7 +246,7 @@ def test_gossip_key_is_rotated(world: World) -> None:
             (d.name, wan, new, True) for d in world.spec.datacenters for wan in (False, True)
         }
         time.sleep(3.0)  # gossip goes on
-        proof.wan_alive(world, PATIENCE_S)
+        proof.wan_alive(world, WAIT_TIMEOUT_S)
 
 
 def test_root_of_the_ca_is_rotated(world: World) -> None:
@@ -263,17 +263,17 @@ def test_root_of_the_ca_is_rotated(world: World) -> None:
         for server in first_servers(world):
             roots = world.api(server).get("/v1/connect/ca/roots")["Roots"]
             assert before in {root["ID"] for root in roots}, "leaves of the old one still hold"
-            until(partial(leaf_chains, world, server, "new"), "a leaf of the new", PATIENCE_S)
+            until(partial(leaf_chains, world, server, "new"), "a leaf of the new", WAIT_TIMEOUT_S)
 
 
 # The logs
 
 
-def test_logs_complain_of_nothing_that_consul_alone_does_not(estates: Estates) -> None:
-    time.sleep(max(0.0, estates.since + HEALTHY_S - time.monotonic()))
-    known = estates.pure.complaints()
-    for name, world in estates.worlds.items():
-        found = estates.marks[name].complaints(world, world.hosts)
+def test_logs_complain_of_nothing_that_consul_alone_does_not(deployments: Deployments) -> None:
+    time.sleep(max(0.0, deployments.since + HEALTHY_S - time.monotonic()))
+    known = deployments.pure.complaints()
+    for name, world in deployments.worlds.items():
+        found = deployments.marks[name].complaints(world, world.hosts)
         more = {line: count for line, count in found.items() if line not in known}
         print(f"[measured] {name}: {sum(found.values())} complaints, {more} not of Consul's own")
         assert not more, f"{name}: {json.dumps(more, indent=1)}"
@@ -300,13 +300,13 @@ def test_requests_that_need_connections_of_their_own_do_not_use_up_those_of_a_ga
     )
     mark, target = LogMark.now(world), f"{path}dc={theirs.datacenter.name}"
 
-    def ask(_: int) -> int:
-        return world.api(ours, PATIENCE_S).request("GET", target)[0]
+    def send(_: int) -> int:
+        return world.api(ours, WAIT_TIMEOUT_S).request("GET", target)[0]
 
     with ThreadPoolExecutor(150) as pool:
         # Some may get 500. Consul closes a connection immediately when it refuses, which can destroy the
         # refusal.
-        assert min(pool.map(ask, range(150))) == status
+        assert min(pool.map(send, range(150))) == status
     assert not [line for line in mark.complaints(world, world.hosts) if "max_conns" in line]
 
 
@@ -315,9 +315,9 @@ def test_requests_that_need_connections_of_their_own_do_not_use_up_those_of_a_ga
 
 @pytest.mark.parametrize("role", ["server", "gateway"])
 @pytest.mark.parametrize("software", [OURS, THEIRS], ids=["ours", "theirs"])
-def test_killed_and_restarted(estates: Estates, software: Any, role: str) -> None:
+def test_killed_and_restarted(deployments: Deployments, software: Any, role: str) -> None:
     killed = []
-    for world in estates:
+    for world in deployments:
         hosts = world.servers() if role == "server" else world.gateways()
         host = next(h for h in hosts if h.software is software)
         world.kill_host(host)
@@ -325,14 +325,14 @@ def test_killed_and_restarted(estates: Estates, software: Any, role: str) -> Non
     time.sleep(3.0)
     for world, host in killed:
         world.start_host(host)
-    for world in estates:
-        measured("whole again", partial(proof.whole, world, PATIENCE_S), PATIENCE_S)
+    for world in deployments:
+        measured("whole again", partial(proof.whole, world, WAIT_TIMEOUT_S), WAIT_TIMEOUT_S)
 
 
-def test_leader_of_three_killed(estates: Estates) -> None:
+def test_leader_of_three_killed(deployments: Deployments) -> None:
     """What remains goes on for the other datacenters, too."""
     killed = []
-    for world in estates:
+    for world in deployments:
         leader = leader_of(world, "dc2")
         world.kill_host(leader)
         killed.append((world, leader))
@@ -340,45 +340,45 @@ def test_leader_of_three_killed(estates: Estates) -> None:
         other = world.servers("dc3")[0]
         key = f"without/{leader.label}"
         write = partial(world.api(other).kv_put, key, "x", dc="dc2")
-        measured(f"{leader.label} is succeeded", write, PATIENCE_S)
+        measured(f"{leader.label} is succeeded", write, WAIT_TIMEOUT_S)
         world.start_host(leader)
-    for world in estates:
-        measured("whole again", partial(proof.whole, world, PATIENCE_S), PATIENCE_S)
+    for world in deployments:
+        measured("whole again", partial(proof.whole, world, WAIT_TIMEOUT_S), WAIT_TIMEOUT_S)
 
 
-def test_envoy_killed_and_restarted(estates: Estates) -> None:
-    for world in estates:
+def test_envoy_killed_and_restarted(deployments: Deployments) -> None:
+    for world in deployments:
         for gateway in world.gateways():
             world.envoy(gateway).kill()
-    for world in estates:
+    for world in deployments:
         for gateway in world.gateways():
             world.envoy(gateway).start()
-    for world in estates:
-        measured("whole again", partial(proof.whole, world, PATIENCE_S), PATIENCE_S)
+    for world in deployments:
+        measured("whole again", partial(proof.whole, world, WAIT_TIMEOUT_S), WAIT_TIMEOUT_S)
 
 
-def test_partition_beyond_the_time_to_forget(estates: Estates) -> None:
-    for world in estates:
+def test_partition_beyond_the_time_to_forget(deployments: Deployments) -> None:
+    for world in deployments:
         _partition(world, on=True)
     try:
-        for world in estates:
+        for world in deployments:
             measured("our servers forgot", partial(_forgotten, world, OURS), FORGOTTEN_S)
             for server in first_servers(world):
                 if not server.is_primary:
                     told = f"{server.label} tells that it cannot replicate"
                     measured(told, partial(_replication_fails, world, server), FORGOTTEN_S)
-        for world in estates:
+        for world in deployments:
             # Consul suspects nobody if its ping fails in the TLS handshake (`failedRemote` in memberlist).
             # Without an open connection, it may therefore never forget a member. Both states must heal.
             with contextlib.suppress(WorldError):
                 measured("Consul forgot", partial(_forgotten, world, THEIRS), CONSUL_FORGOT_S)
     finally:
-        for world in estates:
+        for world in deployments:
             _partition(world, on=False)
-    for world in estates:
+    for world in deployments:
         measured("healed", partial(proof.whole, world, FORGOTTEN_S), FORGOTTEN_S)
         for server in first_servers(world):
-            until(partial(replicated, world, server), f"{server.label} replicates", PATIENCE_S)
+            until(partial(replicated, world, server), f"{server.label} replicates", WAIT_TIMEOUT_S)
 
 
 def _replication_fails(world: World, server: Host) -> None:
@@ -405,6 +405,6 @@ def _forgotten(world: World, software: Any) -> None:
             raise Missing(f"{server.label} knows {sorted(others)}")
 
 
-def test_servers_exchanged_nothing_directly(estates: Estates) -> None:
-    for world in estates:
+def test_servers_exchanged_nothing_directly(deployments: Deployments) -> None:
+    for world in deployments:
         nothing_exchanged(world)

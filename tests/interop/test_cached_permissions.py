@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from acl_support import MASTER, acl_ready, acls, answer, call
+from acl_support import MASTER, acl_ready, acls, call, call_json
 from agent_support import OURS, AgentProcess, Agents, until
 
 TARGETS = ("/v1/health/service/web?cached", "/v1/agent/connect/ca/leaf/web")
@@ -32,19 +32,19 @@ def test_a_token_that_was_deleted_or_lost_its_permissions_gets_nothing(
 ) -> None:
     server, agent = pair[0], pair[at]
     name = f"web{at}"
-    policy = answer(server, "PUT", "/v1/acl/policy", {"Name": name, "Rules": WEB})
+    policy = call_json(server, "PUT", "/v1/acl/policy", {"Name": name, "Rules": WEB})
     tokens = [
-        answer(server, "PUT", "/v1/acl/token", {"Policies": [{"Name": name}]}) for _ in range(2)
+        call_json(server, "PUT", "/v1/acl/token", {"Policies": [{"Name": name}]}) for _ in range(2)
     ]
 
     def statuses(token: int) -> list[int]:
         return [call(agent, "GET", path, None, tokens[token]["SecretID"])[0] for path in TARGETS]
 
     until(lambda: statuses(0) == statuses(1) == [200, 200])
-    answer(server, "DELETE", f"/v1/acl/token/{tokens[0]['AccessorID']}")
+    call_json(server, "DELETE", f"/v1/acl/token/{tokens[0]['AccessorID']}")
     until(lambda: statuses(0) == [403, 403])
     assert statuses(1) == [200, 200]
-    answer(server, "PUT", f"/v1/acl/policy/{policy['ID']}", {"Name": name, "Rules": ""})
+    call_json(server, "PUT", f"/v1/acl/policy/{policy['ID']}", {"Name": name, "Rules": ""})
     until(lambda: statuses(1) == [200, 403])
-    hidden = answer(agent, "GET", TARGETS[0], token=tokens[1]["SecretID"])
+    hidden = call_json(agent, "GET", TARGETS[0], token=tokens[1]["SecretID"])
     assert hidden == []
