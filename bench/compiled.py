@@ -23,8 +23,8 @@ HOT = (
     "core/yamux/*", "wire/msgpack", "wire/netrpc", "wire/yamux",
     "state/kv", "state/fsm", "state/sorted_rows", "state/store", "util/metrics", "util/counted",
     "net/http/incoming", "net/http/outgoing", "raft/applier", "raft/records",
-    "interfaces/http/answers", "interfaces/http/options", "interfaces/http/query",
-    "interfaces/http/remembered",
+    "interfaces/http/responses", "interfaces/http/options", "interfaces/http/query",
+    "interfaces/http/response_cache",
 )  # fmt: skip
 """The modules on the route of a read and of a write."""
 

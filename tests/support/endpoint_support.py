@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable
-from types import SimpleNamespace
+from types import MethodType, SimpleNamespace
 from typing import Any
 
 from proconsul.cluster.identity import Identity
@@ -18,12 +18,13 @@ from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, enc
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import BlockingLimits
 from proconsul.rpc.table import Call, EndpointTable, Method
+from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.server.catalog.endpoints import catalog
 from proconsul.server.config import ServerConfig
+from proconsul.server.context import LARGE_WRITES_MAX, ServerContext
 from proconsul.server.federation_states.endpoints import federation_states
 from proconsul.server.in_flight import WritesUnderWay
 from proconsul.server.kv.endpoints import key_value_store
-from proconsul.server.large_values import LargeValues
 from proconsul.server.operator.endpoints import operator
 from proconsul.server.operator.status import RaftViews
 from proconsul.server.primary.source import Primary
@@ -81,7 +82,8 @@ class ServerInMemory:
     def __init__(self) -> None:
         self.fsm, self.index = Fsm(), 10
         self.metrics, self.rng = Metrics(), random.Random(0)
-        self.large_values = LargeValues()
+        self._large_writes = FairSemaphore(LARGE_WRITES_MAX)
+        self.write_slot = MethodType(ServerContext.write_slot, self)
         self.writers = Writers(WritesUnderWay(self.consistent_read))
         address, identity = ("127.0.0.1", 8300), Identity("s1", "i", "dc1", "dc1")
         self.config = ServerConfig(

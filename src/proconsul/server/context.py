@@ -10,6 +10,7 @@ import asyncio
 import random
 import time
 from collections.abc import Callable, Iterable
+from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import TYPE_CHECKING, Any, Protocol
 
 from proconsul.cluster.rate import Signal
@@ -20,8 +21,8 @@ from proconsul.raft.errors import ApplyTimeout
 from proconsul.rpc.blocking import BlockingLimits
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.table import Method, RequestT, ResponseT
+from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesUnderWay, rows_of
-from proconsul.server.large_values import LargeValues
 from proconsul.server.primary.source import Primary
 from proconsul.server.writers import Writers
 from proconsul.state.errors import StateError
@@ -41,6 +42,8 @@ APPLY_S = 30.0
 COMMAND_BYTES_MAX = 8 << 20
 """The largest Raft entry. A follower that lags has to receive it within a heartbeat, or it calls an election.
 Consul splits requests above 512 KB, and its own limits keep them far below this."""
+
+LARGE_WRITE_BYTES, LARGE_WRITES_MAX = 128 * 1024, 2
 
 
 class CallDatacenter(Protocol):
@@ -70,7 +73,7 @@ class ServerContext:
         self.datacenter = config.identity.datacenter
         self.store = store
         """The replicated state. It is the same object for as long as the server lives."""
-        self.large_values = LargeValues()
+        self._large_writes = FairSemaphore(LARGE_WRITES_MAX)
         self.rng = random.SystemRandom()
         self.blocking_limits = BlockingLimits(config.default_query_s, config.max_query_s)
         self.primary_appeared = Signal()
@@ -93,6 +96,10 @@ class ServerContext:
     def is_leader(self) -> bool:
         """True if this server leads, as far as it knows."""
         return self._raft.is_leader
+
+    def write_slot(self, size: int) -> AbstractAsyncContextManager[None]:
+        """Limits the large writes in flight. A value is copied about ten times on its way into the state."""
+        return self._large_writes.slot() if size > LARGE_WRITE_BYTES else nullcontext()
 
     def has_consul_servers(self) -> bool:
         """Returns True if Raft has a server of real Consul, with or without a vote.

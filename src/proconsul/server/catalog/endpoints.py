@@ -62,13 +62,14 @@ class Catalog:
         if not request.address and not request.skip_node_update:
             raise RequestError("Must provide address if SkipNodeUpdate is not set")
         refuse(excess_in_node(request.as_node(), "NodeMeta"))
-        request = prepared_registration(request)
-        if not call.authorizer.is_unrestricted():
-            await self._context.settled(MessageType.REGISTER, request)
-        vet_register(request, call.authorizer, self._context.store.catalog)
-        if request.service is not None:
-            refuse_surplus_gateway(request.node, request.service, self._context.store.catalog)
-        await self._context.apply(MessageType.REGISTER, request)
+        async with self._context.write_slot(_text_bytes(request)):
+            request = prepared_registration(request)
+            if not call.authorizer.is_unrestricted():
+                await self._context.settled(MessageType.REGISTER, request)
+            vet_register(request, call.authorizer, self._context.store.catalog)
+            if request.service is not None:
+                refuse_surplus_gateway(request.node, request.service, self._context.store.catalog)
+            await self._context.apply(MessageType.REGISTER, request)
         return Empty()
 
     async def deregister(self, request: c.DeregisterRequest, call: Call) -> Empty:
@@ -228,7 +229,7 @@ class Catalog:
     def endpoints(self) -> list[Endpoint]:
         """All of `Catalog` except for gateways."""
         with_limit = self._context.writers.with_limit
-        register = with_limit(self._context.large_values.in_turn(self.register, _text_bytes))
+        register = with_limit(self.register)
         return [
             Endpoint(methods.CATALOG_REGISTER, Cost.WRITE, register),
             Endpoint(methods.CATALOG_DEREGISTER, Cost.WRITE, with_limit(self.deregister), _of_node),

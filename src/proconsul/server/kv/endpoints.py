@@ -45,14 +45,15 @@ class Kvs:
             raise PermissionDeniedError
         if not is_byte_field(request.dir_ent.raw_value):
             raise RequestError(kv.VALUE_NO_BYTES)
-        if request.op == kv.KV_LOCK:
-            session = request.dir_ent.session
-            if session and (problem := id_problem(session)):
-                raise RequestError(problem)
-            if self._lock_delays.holds(key):
-                log.warning("Rejecting lock of key due to lock-delay: key=%s", key)
-                return False
-        result = await self._context.apply(MessageType.KVS, request)
+        async with self._context.write_slot(len(request.dir_ent.raw_value)):
+            if request.op == kv.KV_LOCK:
+                session = request.dir_ent.session
+                if session and (problem := id_problem(session)):
+                    raise RequestError(problem)
+                if self._lock_delays.holds(key):
+                    log.warning("Rejecting lock of key due to lock-delay: key=%s", key)
+                    return False
+            result = await self._context.apply(MessageType.KVS, request)
         return result if isinstance(result, bool) else False
 
     async def get(self, request: kv.KeyRequest, call: Call) -> kv.IndexedDirEntries:
@@ -107,9 +108,8 @@ def key_value_store(context: ServerContext) -> Subsystem:
     lock_delays = LockDelays(time.monotonic)
     context.store.on_lock_delay = lock_delays.begin
     kvs = Kvs(context, lock_delays)
-    apply = context.large_values.in_turn(kvs.apply, lambda request: len(request.dir_ent.raw_value))
     endpoints = [
-        Endpoint(methods.KVS_APPLY, Cost.WRITE, apply),
+        Endpoint(methods.KVS_APPLY, Cost.WRITE, kvs.apply),
         Endpoint(methods.KVS_GET, Cost.POINT, kvs.get),
         Endpoint(methods.KVS_LIST, Cost.ROWS, kvs.list),
         Endpoint(methods.KVS_LIST_KEYS, Cost.ROWS, kvs.list_keys),

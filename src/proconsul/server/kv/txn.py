@@ -60,8 +60,8 @@ class Txn:
 
     async def apply(self, request: TxnRequest, call: Call) -> TxnResponse:
         ops = _bounded(request.ops)
-        # The turn ends before the results are filtered, because filtering may take long.
-        async with self._context.large_values.turn(_value_bytes(request)):
+        # The slot is released before the results are filtered, because filtering may take long.
+        async with self._context.write_slot(_value_bytes(request)):
             if not call.authorizer.is_unrestricted():
                 await self._context.settled(MessageType.TXN, request)
             prepared, errors = self._prepared(ops, call.authorizer)

@@ -1,27 +1,28 @@
-"""Writes of large values take turns, and small ones do not wait for them."""
+"""Writes of large values wait for each other, and small ones do not wait for them."""
 
 from __future__ import annotations
 
 import asyncio
 
-from proconsul.domain.acl.authorizers import EVERYTHING
-from proconsul.rpc.table import Call
-from proconsul.server.large_values import AT_ONCE_MAX, LARGE_BYTES, LargeValues
+from endpoint_support import ServerInMemory
+
+from proconsul.server.context import LARGE_WRITE_BYTES, LARGE_WRITES_MAX
 
 
 def test_only_a_few_large_writes_are_under_way() -> None:
     async def scenario() -> None:
         begun, committed = list[int](), asyncio.Event()
 
-        async def write(size: int, _call: Call) -> int:
-            begun.append(size)
-            await committed.wait()
+        async def write(size: int) -> int:
+            async with server.write_slot(size):
+                begun.append(size)
+                await committed.wait()
             return size
 
-        handler, sizes = LargeValues().in_turn(write, int), [LARGE_BYTES + 1] * 5 + [10]
-        writes = [asyncio.ensure_future(handler(size, Call(EVERYTHING, None))) for size in sizes]
+        server, sizes = ServerInMemory(), [LARGE_WRITE_BYTES + 1] * 5 + [10]
+        writes = [asyncio.ensure_future(write(size)) for size in sizes]
         await asyncio.sleep(0)
-        assert begun == [LARGE_BYTES + 1] * AT_ONCE_MAX + [10]
+        assert begun == [LARGE_WRITE_BYTES + 1] * LARGE_WRITES_MAX + [10]
         committed.set()
         assert await asyncio.gather(*writes) == sizes
 
