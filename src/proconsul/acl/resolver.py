@@ -28,10 +28,10 @@ from proconsul.domain.acl.rules import (
 )
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
 from proconsul.rpc.token_watches import TokenWatches
-from proconsul.util.at_once import WOULD_WAIT, run_at_once
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.steps import ROWS_PER_STEP, Steps
-from proconsul.util.throttle import News
+from proconsul.util.synchronous import WOULD_WAIT, run_synchronously
+from proconsul.util.throttle import LogDeduplicator
 
 log = logging.getLogger("proconsul.acl")
 
@@ -83,7 +83,7 @@ class TokenResolver:
         self._following = False
         self._changes = 0
         """How often something changed that rights depend on."""
-        self._failures = News()
+        self._failures = LogDeduplicator()
         self._parsed: dict[tuple[str, int], PolicyRules] = {}
         self._authorizers: dict[Hashable, Authorizer] = {}
         self._in_use: WeakValueDictionary[Hashable, Authorizer] = WeakValueDictionary()
@@ -106,7 +106,7 @@ class TokenResolver:
         if entry is not None and (entry[1] is None or self._env.monotonic() < entry[1]):
             return entry[0]
         # If nobody has to be asked, the coroutine ends without suspending.
-        found = run_at_once(self.resolve(secret))
+        found = run_synchronously(self.resolve(secret))
         return None if found is WOULD_WAIT else found
 
     async def resolve(self, secret: str) -> Authorizer:
@@ -121,9 +121,9 @@ class TokenResolver:
                 secret or ANONYMOUS_SECRET, until, self._rows.policies_of
             )
         except AclRemoteError as error:
-            news = self._failures.is_news(str(error), self._env.monotonic())
+            is_new = self._failures.should_log(str(error), self._env.monotonic())
             log.log(
-                logging.ERROR if news else logging.DEBUG, "Error resolving token: error=%s", error
+                logging.ERROR if is_new else logging.DEBUG, "Error resolving token: error=%s", error
             )
             return self._down if self.enabled else EVERYTHING
         found = await self._compiled(policies)

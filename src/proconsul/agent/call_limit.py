@@ -6,7 +6,7 @@ import asyncio
 
 from proconsul.domain.errors import RateExceededError
 from proconsul.telemetry.metrics import Metrics
-from proconsul.util.throttle import Bucket
+from proconsul.util.throttle import TokenBucket
 
 
 class CallLimit:
@@ -14,7 +14,7 @@ class CallLimit:
 
     def __init__(self, metrics: Metrics, rate: float = -1.0, burst: int = 1000) -> None:
         """A negative `rate` is no limit."""
-        self._metrics, self._bucket = metrics, Bucket(rate, burst)
+        self._metrics, self._bucket = metrics, TokenBucket(rate, burst)
 
     @property
     def is_set(self) -> bool:
@@ -24,7 +24,7 @@ class CallLimit:
     def change(self, rate: float, burst: int) -> None:
         """Take over new limits, and begin with a full bucket."""
         if (rate, burst) != (self._bucket.rate, self._bucket.burst):
-            self._bucket = Bucket(rate, burst)
+            self._bucket = TokenBucket(rate, burst)
 
     def admit(self) -> None:
         """Count a call. Raises `RateExceededError`."""

@@ -50,7 +50,7 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError, RemoteError
-from proconsul.util.throttle import News
+from proconsul.util.throttle import LogDeduplicator
 
 if TYPE_CHECKING:
     from proconsul.server.gateway_federation import Federation
@@ -94,7 +94,7 @@ class Client:
         self._servers_changed = asyncio.Event()
         self._failed_servers: dict[str, str] = {}
         """The gossip addresses of the servers that have failed and not left, by name."""
-        self._failures = News()
+        self._failures = LogDeduplicator()
         self.acl = self._token_resolver()
 
     def _lan_pool(self) -> GossipPool:
@@ -263,9 +263,9 @@ class Client:
 
     def _failed(self, server: ServerMeta, method: Method, error: ProconsulError) -> None:
         where = host_port(server.address)
-        news = self._failures.is_news(f"{where} {error}", asyncio.get_running_loop().time())
+        is_new = self._failures.should_log(f"{where} {error}", asyncio.get_running_loop().time())
         log.log(
-            logging.ERROR if news else logging.DEBUG,
+            logging.ERROR if is_new else logging.DEBUG,
             "RPC failed to server: method=%s server=%s error=%s",
             method, where, error,
         )  # fmt: skip

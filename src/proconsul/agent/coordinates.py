@@ -15,7 +15,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError
-from proconsul.util.throttle import News
+from proconsul.util.throttle import LogDeduplicator
 
 log = logging.getLogger("proconsul.agent")
 
@@ -46,7 +46,7 @@ class CoordinateSender:
     ) -> None:
         self._settings, self._lan, self._caller = settings, lan, caller
         self._rng, self._tokens = rng, tokens
-        self._failures = News()
+        self._failures = LogDeduplicator()
 
     async def run(self) -> None:
         """The loop for a supervisor."""
@@ -74,7 +74,7 @@ class CoordinateSender:
 
     def _complain(self, error: Exception) -> None:
         text = str(error) or "deadline exceeded"
-        if not self._failures.is_news(text, asyncio.get_running_loop().time()):
+        if not self._failures.should_log(text, asyncio.get_running_loop().time()):
             return
         if errors.PERMISSION_DENIED in text or errors.ACL_NOT_FOUND in text:
             log.warning("Coordinate update blocked by ACLs: error=%s", text)

@@ -58,7 +58,7 @@ class EventRelay:
         """Waits until as many events have been passed on as are waiting now."""
         with self._lock:
             goal = self._taken + len(self._waiting)
-        while self._taken < goal:  # noqa: ASYNC110 - each turn of the loop delivers a slice
+        while self._taken < goal:  # noqa: ASYNC110 - each loop iteration delivers a slice
             await asyncio.sleep(0)
 
     def _keep(self, event: PoolEvent) -> bool:

@@ -31,7 +31,7 @@ class EndOfStream(StreamError):
     """The peer closed the stream before all requested bytes had arrived."""
 
 
-def again(error: StreamError) -> StreamError:
+def copy_error(error: StreamError) -> StreamError:
     """Returns a copy of `error` to raise for the next caller.
 
     The traceback of the stored error would refer to the frames of all readers, and these to the stream and
@@ -44,7 +44,7 @@ def again(error: StreamError) -> StreamError:
     return copy
 
 
-async def joined(parts: list[bytes]) -> bytes:
+async def join_chunks(parts: list[bytes]) -> bytes:
     """Returns the parts as one. A megabyte or more is copied on a thread, without the interpreter lock."""
     if sum(map(len, parts)) < _JOIN_ON_THREAD_BYTES:
         return b"".join(parts)
@@ -222,7 +222,7 @@ class ReceiveBuffer:
         if self._eof:
             return True
         if self._error is not None:
-            raise again(self._error)
+            raise copy_error(self._error)
         return False
 
     def _took(self, count: int) -> None:

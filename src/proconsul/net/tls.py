@@ -14,7 +14,7 @@ import ssl
 from collections.abc import Callable, Sequence
 from typing import cast
 
-from proconsul.net.buffer import ReceiveBuffer, StreamError, again
+from proconsul.net.buffer import ReceiveBuffer, StreamError, copy_error
 from proconsul.net.stream import PeerInfo, PushStream, Receiver
 from proconsul.net.tls_config import requested_name
 from proconsul.net.tls_errors import (
@@ -149,7 +149,7 @@ class TlsStream:
             self.failure = TlsTimeoutError("TLS handshake timed out")
         # In TLS 1.3, the server may also refuse our certificate after the handshake has ended for us.
         if self.failure is not None:
-            raise again(self.failure)
+            raise copy_error(self.failure)
 
     # -- Receiver, called by the stream below
 
@@ -252,7 +252,7 @@ class TlsStream:
 
     def write_nowait(self, data: bytes) -> None:
         if self.failure is not None:
-            raise again(self.failure)
+            raise copy_error(self.failure)
         if self._closing or self._eof_sent:
             raise StreamError("stream is closed")
         try:

@@ -20,7 +20,7 @@ NAME_CHARS_MAX = 80
 _BLOCK = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 
 
-def described(pem: str, kind: str) -> list[HeldCertificate]:
+def describe_certificates(pem: str, kind: str) -> list[HeldCertificate]:
     """Describes the readable certificates in `pem`. The first is of `kind`, and the others are its CAs."""
     found: list[HeldCertificate] = []
     for block in _BLOCK.findall(pem):

@@ -18,7 +18,7 @@ from typing import Any, BinaryIO
 
 from msgspec import Struct
 
-from proconsul.runtime.disk_space import no_room, room
+from proconsul.runtime.disk_space import no_space_error, usable_bytes
 from proconsul.util.errors import ProconsulError, WireError
 from proconsul.util.goquote import go_quote
 from proconsul.wire.raft import (
@@ -235,8 +235,10 @@ def _admit(size: int, meta: ArchiveMeta | None, state: BinaryIO) -> None:
         file = state.fileno()
     except io.UnsupportedOperation:  # `state` is in memory
         return
-    if size > (free := room(file)):
-        raise _Damage(f"failed to read or write snapshot data: {no_room(size, free).strerror}")
+    if size > (free := usable_bytes(file)):
+        raise _Damage(
+            f"failed to read or write snapshot data: {no_space_error(size, free).strerror}"
+        )
 
 
 def _copy(reader: _Reader, size: int, state: BinaryIO | None) -> str:

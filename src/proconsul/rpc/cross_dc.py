@@ -19,7 +19,7 @@ from proconsul.rpc.table import Method
 from proconsul.runtime.clients import BusyError, client
 from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.util.redact import HIDDEN, SECRET_CHARS_MIN
-from proconsul.util.throttle import News
+from proconsul.util.throttle import LogDeduplicator
 
 if TYPE_CHECKING:
     from proconsul.telemetry.metrics import Metrics
@@ -65,7 +65,7 @@ class CrossDatacenter:
 
     def __init__(self, peers: Peers, metrics: Metrics) -> None:
         self._peers, self._metrics = peers, metrics
-        self._failures = News()
+        self._failures = LogDeduplicator()
 
     async def send(self, method: Method, datacenter: str, request: Any, body: bytes) -> bytes:
         """Sends `body`, which is the encoded `request`. Returns the body of the answer.
@@ -109,7 +109,7 @@ class CrossDatacenter:
         if servers := self._peers.servers(datacenter):
             return servers
         is_known = self._peers.knows_datacenter(datacenter)
-        if self._is_news(datacenter):
+        if self._should_log(datacenter):
             reason = "no server can be reached" if is_known else "no path was found"
             shown = datacenter if is_known or len(datacenter) < SECRET_CHARS_MIN else HIDDEN
             log.warning(
@@ -120,9 +120,9 @@ class CrossDatacenter:
     def _log_failure(
         self, to: Destination, datacenter: str, method: Method, failure: ProconsulError
     ) -> None:
-        is_news = self._is_news(f"{to.node}.{datacenter} {failure}")
+        should_log = self._should_log(f"{to.node}.{datacenter} {failure}")
         log.log(
-            logging.ERROR if is_news else logging.DEBUG,
+            logging.ERROR if should_log else logging.DEBUG,
             "RPC failed to server in DC: server=%s datacenter=%s method=%s error=%s",
             to.node,
             datacenter,
@@ -130,5 +130,5 @@ class CrossDatacenter:
             failure,
         )
 
-    def _is_news(self, what: str) -> bool:
-        return self._failures.is_news(what, asyncio.get_running_loop().time())
+    def _should_log(self, what: str) -> bool:
+        return self._failures.should_log(what, asyncio.get_running_loop().time())

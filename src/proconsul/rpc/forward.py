@@ -41,8 +41,8 @@ from proconsul.runtime.encoder import Encoder
 from proconsul.runtime.scheduler import budget_s
 from proconsul.runtime.time_limit import TimeLimit
 from proconsul.util import defaults
-from proconsul.util.at_once import WOULD_WAIT, run_at_once
 from proconsul.util.errors import ProconsulError
+from proconsul.util.synchronous import WOULD_WAIT, run_synchronously
 
 if TYPE_CHECKING:
     from proconsul.net.stream import PeerInfo
@@ -253,7 +253,7 @@ class Forwarder:
             or not self._answers(method, request)
         ):
             return None
-        answer = run_at_once(self._here(endpoint, request, None))
+        answer = run_synchronously(self._here(endpoint, request, None))
         if answer is WOULD_WAIT:
             return None
         if (dependencies := current()) is not None and (

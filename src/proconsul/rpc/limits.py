@@ -20,7 +20,7 @@ from proconsul.runtime.budget import ByteBudget
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util import defaults
 from proconsul.util.address import host_port
-from proconsul.util.throttle import Bucket, Throttle
+from proconsul.util.throttle import Throttle, TokenBucket
 
 log = logging.getLogger("proconsul.rpc")
 
@@ -160,5 +160,5 @@ class RequestLimits:
         raise RetryElsewhereError
 
 
-def _bucket(rate: float) -> Bucket:
-    return Bucket(rate, int(rate) * BURST_S)
+def _bucket(rate: float) -> TokenBucket:
+    return TokenBucket(rate, int(rate) * BURST_S)

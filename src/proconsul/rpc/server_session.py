@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TypeAlias
 
-from proconsul.net.buffer import StreamError, joined
+from proconsul.net.buffer import StreamError, join_chunks
 from proconsul.net.stream import PeerInfo, PushStream, hold_unfinished
 from proconsul.rpc import methods
 from proconsul.rpc.limits import SharedLimits
@@ -127,7 +127,7 @@ class RpcServerSession:
         parts = request.parts
         size = sum(map(len, parts))
         self._hold(decoder.held_bytes, size if size >= COUNTED_REQUEST_BYTES else 0)
-        body = parts[0] if len(parts) == 1 else await joined(parts)
+        body = parts[0] if len(parts) == 1 else await join_chunks(parts)
         parts.clear()
         if isinstance(self._stream, YamuxStream) and self._stream.broken:
             # The request was buffered until its sender gave up. A write would now overwrite newer ones.

@@ -9,13 +9,13 @@ RESERVE_BYTES = 256 << 20
 """Space that stays free for Raft's log, for snapshots and for the rest of the machine."""
 
 
-def room(where: str | int) -> int:
+def usable_bytes(where: str | int) -> int:
     """Returns how many bytes may be written to the filesystem of a path or descriptor. Raises OSError."""
     stat = os.statvfs(where)
     return max(stat.f_bavail * stat.f_frsize - RESERVE_BYTES, 0)
 
 
-def no_room(size: int, free: int) -> OSError:
+def no_space_error(size: int, free: int) -> OSError:
     """Returns the error for `size` bytes where only `free` bytes may be written."""
     return OSError(
         errno.ENOSPC,

@@ -18,12 +18,12 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Any, TypeAlias, TypeVar
 
-from proconsul.telemetry import counted
+from proconsul.telemetry import recording
 from proconsul.telemetry.metric_names import MetricNames
 from proconsul.util.steps import Steps, run_to_completion
 
 T = TypeVar("T")
-Labels: TypeAlias = counted.Labels
+Labels: TypeAlias = recording.Labels
 _Key: TypeAlias = str | tuple[str, Labels]
 
 INTERVAL_S = 10.0
@@ -153,8 +153,8 @@ class Metrics:
 
     def incr(self, name: str, value: float = 1, labels: Labels = ()) -> None:
         """Adds `value` to a counter."""
-        if (recording := counted.current()) is not None and recording.has_capacity:
-            recording.counters.append((self._count, name, value, labels))
+        if (recorded := recording.current()) is not None and recorded.has_capacity:
+            recorded.counters.append((self._count, name, value, labels))
         # The usual case is written out here and in `sample`, because each write records seven values.
         key, interval = (name, labels) if labels else name, self._current
         series = interval.counters.get(key)
@@ -166,8 +166,8 @@ class Metrics:
 
     def sample(self, name: str, value: float, labels: Labels = ()) -> None:
         """Records one value. Consul's timers are in milliseconds."""
-        if (recording := counted.current()) is not None and recording.has_capacity:
-            recording.timers.append((self._record, name, labels))
+        if (recorded := recording.current()) is not None and recorded.has_capacity:
+            recorded.timers.append((self._record, name, labels))
         key, interval = (name, labels) if labels else name, self._current
         series = interval.samples.get(key)
         if series is None or not interval.start <= self._wall() < self._ends:

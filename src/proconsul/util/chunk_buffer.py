@@ -11,7 +11,7 @@ CHUNK_BYTES_MIN = 4096
 
 
 class ChunkBuffer:
-    """The pieces of one byte string."""
+    """The chunks of one byte string."""
 
     __slots__ = ("_chunks",)
 

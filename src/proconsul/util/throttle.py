@@ -32,13 +32,13 @@ class Throttle:
         return suppressed
 
 
-class News:
+class LogDeduplicator:
     """Allows the same message only once in `REPEAT_AFTER_S`, because loops retry much more often."""
 
     def __init__(self) -> None:
         self._logged: dict[str, float] = {}
 
-    def is_news(self, what: str, now: float) -> bool:
+    def should_log(self, what: str, now: float) -> bool:
         """Returns True if `what` has not been logged for a while, and records it as logged now."""
         if now - self._logged.get(what, -REPEAT_AFTER_S) < REPEAT_AFTER_S:
             return False
@@ -48,7 +48,7 @@ class News:
         return True
 
 
-class Bucket:
+class TokenBucket:
     """A token bucket: allows `rate` events per second and bursts of `burst`, like golang.org/x/time/rate.
 
     A negative rate means no limit.

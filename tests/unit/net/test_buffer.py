@@ -7,7 +7,7 @@ import weakref
 
 import pytest
 
-from proconsul.net.buffer import ReceiveBuffer, StreamError, again
+from proconsul.net.buffer import ReceiveBuffer, StreamError, copy_error
 from proconsul.net.tls_errors import TlsNameError
 
 
@@ -46,7 +46,7 @@ def test_an_error_that_stays_with_the_stream_does_not_keep_what_its_reader_held(
 def test_a_copy_is_the_same_error() -> None:
     error = TlsNameError("server.dc1.consul", ["localhost"])
     error.__cause__ = ValueError("why")
-    copy = again(error)
+    copy = copy_error(error)
     assert type(copy) is TlsNameError
     assert (str(copy), copy.offered) == (str(error), ("localhost",))
     assert copy.__cause__ is error.__cause__

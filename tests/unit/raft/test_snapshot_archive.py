@@ -165,7 +165,7 @@ def test_no_file_comes_twice() -> None:
 
 
 def test_what_the_disk_has_no_space_for_is_not_written(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(snapshot_archive, "room", lambda _: 1000)
+    monkeypatch.setattr(snapshot_archive, "usable_bytes", lambda _: 1000)
     with tempfile.TemporaryFile() as state:
         with pytest.raises(ArchiveError, match="1200 bytes do not fit on the disk"):
             read_archive(io.BytesIO(WHOLE), state)

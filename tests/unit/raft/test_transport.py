@@ -336,7 +336,7 @@ def test_unfinished_requests_are_limited_over_all_connections() -> None:
 
     async def run() -> None:
         server, handler = Transport(_nowhere), _Handler()
-        server._inbound.unfinished = unfinished = ByteBudget[Holder](9 << 19)
+        server._inbound = unfinished = ByteBudget[Holder](9 << 19)
         pairs = [memory_pair() for _ in range(5)]
         serving = [asyncio.create_task(server.serve(theirs, handler)) for _, theirs in pairs]
         for ours, _ in pairs:

@@ -34,7 +34,7 @@ def test_large_requests_cannot_keep_moderate_ones_out() -> None:
     Account(quota).grow_to(MODERATE_BYTES, "a")
 
 
-def test_moderate_requests_of_one_client_leave_room_for_large_ones_of_others() -> None:
+def test_moderate_requests_of_one_client_leave_capacity_for_large_ones_of_others() -> None:
     quota = ByteBudget[Hashable](100)
     while quota.try_add("a", 1, is_moderate=True):
         pass
@@ -65,7 +65,7 @@ def test_a_request_pays_only_for_its_own_task_and_only_until_it_ends() -> None:
     asyncio.run(request())
 
 
-def test_a_computation_is_stopped_in_the_step_that_finds_no_room() -> None:
+def test_a_computation_is_stopped_in_the_step_that_finds_no_capacity() -> None:
     quota, tally = ByteBudget[Hashable](4 * LARGE), Tally()
 
     def growing() -> Steps[None]:

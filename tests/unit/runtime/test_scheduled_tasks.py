@@ -47,7 +47,7 @@ class Tasks:
         return [asyncio.create_task(throttle(self._work(name, step_s))) for _ in range(count)]
 
     async def until_steps(self, count: int) -> None:
-        while len(self.steps) < count:  # noqa: ASYNC110 - it counts turns
+        while len(self.steps) < count:  # noqa: ASYNC110 - it counts iterations
             await asyncio.sleep(0)
 
     def most_per_iteration(self) -> int:

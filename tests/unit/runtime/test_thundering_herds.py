@@ -99,7 +99,7 @@ def test_cache_entries_are_refreshed_a_few_at_a_time() -> None:
     async def scenario() -> int:
         gate, everything = Gate(), AllowAll()
 
-        async def rights(_token: str) -> AllowAll:
+        async def resolve_token(_token: str) -> AllowAll:
             return everything
 
         async def rpc(_method: Method, request: Any) -> IndexedCheckServiceNodes:
@@ -110,7 +110,7 @@ def test_cache_entries_are_refreshed_a_few_at_a_time() -> None:
             return IndexedCheckServiceNodes(index=request.min_query_index + 1)
 
         async with TaskScope("test") as scope:
-            cache = Cache(rpc, scope, random.Random(1), Metrics(), CacheOptions(), rights)
+            cache = Cache(rpc, scope, random.Random(1), Metrics(), CacheOptions(), resolve_token)
             for number in range(TASKS):
                 await cache.get(HEALTH_SERVICES, ServiceSpecificRequest(service_name=f"s{number}"))
             return await gate.most_per_iteration()

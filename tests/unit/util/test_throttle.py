@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
-from proconsul.util.throttle import LINES, MESSAGES_MAX, PERIOD_S, REPEAT_AFTER_S, News, Throttle
+from proconsul.util.throttle import (
+    LINES,
+    MESSAGES_MAX,
+    PERIOD_S,
+    REPEAT_AFTER_S,
+    LogDeduplicator,
+    Throttle,
+)
 
 
 def test_lines_beyond_the_bound_are_counted_and_told_later() -> None:
@@ -14,13 +21,17 @@ def test_lines_beyond_the_bound_are_counted_and_told_later() -> None:
 
 
 def test_the_same_is_said_once_in_a_while() -> None:
-    news = News()
-    assert [news.is_news("a", at) for at in (0.0, 1.0, REPEAT_AFTER_S - 1)] == [True, False, False]
-    assert news.is_news("b", 1.0), "something else"
-    assert [news.is_news("a", REPEAT_AFTER_S + at) for at in (0.0, 1.0)] == [True, False]
+    deduplicator = LogDeduplicator()
+    assert [deduplicator.should_log("a", at) for at in (0.0, 1.0, REPEAT_AFTER_S - 1)] == [
+        True,
+        False,
+        False,
+    ]
+    assert deduplicator.should_log("b", 1.0), "something else"
+    assert [deduplicator.should_log("a", REPEAT_AFTER_S + at) for at in (0.0, 1.0)] == [True, False]
 
 
 def test_names_that_callers_choose_do_not_pile_up() -> None:
-    news = News()
-    assert all(news.is_news(str(number), 1.0) for number in range(3 * MESSAGES_MAX))
-    assert len(news._logged) <= MESSAGES_MAX
+    deduplicator = LogDeduplicator()
+    assert all(deduplicator.should_log(str(number), 1.0) for number in range(3 * MESSAGES_MAX))
+    assert len(deduplicator._logged) <= MESSAGES_MAX

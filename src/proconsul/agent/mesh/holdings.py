@@ -65,9 +65,11 @@ def _page(
 ) -> bytes:
     own: dict[str, held.HeldCertificate] = {}
     for pem, kind in loaded:
-        from proconsul.pki.descriptions import described  # agents without TLS never load X.509
+        from proconsul.pki.descriptions import (
+            describe_certificates,
+        )  # agents without TLS never load X.509
 
-        rows = described(pem, kind)
+        rows = describe_certificates(pem, kind)
         # A certificate of auto_encrypt comes with the mesh's CAs, which the servers already report.
         for row in rows[:1] if kind == held.AUTO_ENCRYPT else rows:
             own.setdefault(row.id, row)

@@ -17,7 +17,7 @@ from proconsul.domain.acl.types import ACLTokenListStub
 from proconsul.domain.base import GoStruct, bytes_of, wire_name
 from proconsul.domain.connect import CARoot
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.pki.descriptions import described
+from proconsul.pki.descriptions import describe_certificates
 from proconsul.rpc import methods
 from proconsul.util.steps import Steps, chosen, ordered
 from proconsul.wire.gotime import ZERO_TIME_NS, decode_time
@@ -126,9 +126,11 @@ def _gaps(datacenter: str, agents: Sequence[held.AgentCertificates]) -> list[Gap
 
 
 def _authorities(roots: Sequence[CARoot]) -> list[held.HeldCertificate]:
-    found = [row for root in roots for row in described(root.root_cert, held.MESH_ROOT)]
+    found = [row for root in roots for row in describe_certificates(root.root_cert, held.MESH_ROOT)]
     pems = [pem for root in roots for pem in root.intermediate_certs or ()]
-    return found + [row for pem in pems for row in described(pem, held.MESH_INTERMEDIATE)]
+    return found + [
+        row for pem in pems for row in describe_certificates(pem, held.MESH_INTERMEDIATE)
+    ]
 
 
 def report(

@@ -19,10 +19,10 @@ from proconsul.interfaces.dns.reply import Reply
 from proconsul.interfaces.dns.resolver import Ask, Resolver
 from proconsul.interfaces.dns.settings import DnsSettings, Exchange
 from proconsul.runtime.scheduler import checkpoint
-from proconsul.util.at_once import WOULD_WAIT, run_at_once
 from proconsul.util.clock import Rng
 from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps, run_to_completion
+from proconsul.util.synchronous import WOULD_WAIT, run_synchronously
 from proconsul.wire import dns
 
 QUERY, NOTIFY = 0, 4
@@ -132,7 +132,7 @@ class DnsServer:
             if not at_once:
                 return running
             try:
-                answer = run_at_once(running)
+                answer = run_synchronously(running)
             except MustWait:
                 continue
             if answer is not WOULD_WAIT:  # otherwise the next round returns a coroutine for a task

@@ -30,7 +30,7 @@ from proconsul.net.http import Handler, Request, Response
 from proconsul.net.http.batching import REQUEST_BYTES_MAX
 from proconsul.rpc.dependencies import Dependencies, collecting
 from proconsul.state.watch import Watch
-from proconsul.telemetry.counted import Counted, noting
+from proconsul.telemetry.recording import MetricsRecording, record_metrics
 
 BYTES_MAX = 32 << 20
 """The memory of all stored answers."""
@@ -62,7 +62,7 @@ class _Family(Struct, eq=False, weakref=True):
 
     dependencies: Dependencies
     """The grounds of the first member."""
-    counted: Counted
+    counted: MetricsRecording
     default_token: str
 
 
@@ -151,7 +151,7 @@ class ResponseCache:
         if not self._came_before(data) and not request.copies:
             return self._handler(request)
         started, default_token = time.perf_counter(), self._default_token()
-        with collecting() as dependencies, noting() as counted:
+        with collecting() as dependencies, record_metrics() as counted:
             answer = self._handler(request)
         if not dependencies.are_complete and not request.copies:
             return answer
@@ -170,7 +170,7 @@ class ResponseCache:
         started: float,
     ) -> Response:
         """Waits for an answer that is encoded in steps or comes from another server."""
-        with noting(family.counted):
+        with record_metrics(family.counted):
             answer = await coming
         _count_copies(request, family.counted, started)
         # With `max_stale`, the leader may have been asked.
@@ -227,6 +227,6 @@ class ResponseCache:
             self._bytes -= entry.size
 
 
-def _count_copies(request: Request, counted: Counted, started: float) -> None:
+def _count_copies(request: Request, counted: MetricsRecording, started: float) -> None:
     if request.copies:
         counted.only(_OF_REQUESTS).repeat((time.perf_counter() - started) * 1000, request.copies)

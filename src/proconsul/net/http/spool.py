@@ -11,7 +11,7 @@ import tempfile
 from collections.abc import AsyncIterator, Callable
 from typing import IO, TypeVar
 
-from proconsul.runtime.disk_space import no_room, room
+from proconsul.runtime.disk_space import no_space_error, usable_bytes
 from proconsul.runtime.workers import WorkerPool
 
 T = TypeVar("T")
@@ -40,8 +40,8 @@ class Spools:
         """
         if self._open >= self.limit + is_vetted:
             return None
-        if declared > FULL_BYTES and declared > (free := room(tempfile.gettempdir())):
-            raise no_room(declared, free)
+        if declared > FULL_BYTES and declared > (free := usable_bytes(tempfile.gettempdir())):
+            raise no_space_error(declared, free)
         self._open += 1
         return Spool(self, progress)
 
@@ -95,8 +95,8 @@ class Spool:
             return
         if self._file is None:
             self._file = tempfile.TemporaryFile(prefix="proconsul-body-")  # noqa: SIM115
-        if (free := room(self._file.fileno())) < len(data):
-            raise no_room(len(data), free)
+        if (free := usable_bytes(self._file.fileno())) < len(data):
+            raise no_space_error(len(data), free)
         self._file.write(data)
 
     def _written(self, writing: asyncio.Future[None]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
-from proconsul.net.buffer import ReceiveBuffer, StreamError, WaiterSet, again
+from proconsul.net.buffer import ReceiveBuffer, StreamError, WaiterSet, copy_error
 from proconsul.net.stream import PeerInfo, PushStream, Receiver
 from proconsul.rpc.methods import WRITES
 from proconsul.rpc.yamux.core import SessionClosedError
@@ -173,7 +173,7 @@ class YamuxStream:
         while self._backlog and self._error is None and not self._closed:
             await self._window.wait()
         if self._error is not None:
-            raise again(self._error)
+            raise copy_error(self._error)
         if self._closed:
             raise StreamError("stream closed")
         await self._session.lower.drain()
@@ -194,7 +194,7 @@ class YamuxStream:
 
     def _check(self) -> None:
         if self._error is not None:
-            raise again(self._error)
+            raise copy_error(self._error)
         if self._closed or self._eof_sent or self._eof_pending:
             raise StreamError("stream closed")
 

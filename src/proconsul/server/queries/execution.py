@@ -26,7 +26,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.queries.selection import node_first, selected
 from proconsul.server.reads import meta
 from proconsul.util.errors import ProconsulError
-from proconsul.util.throttle import News
+from proconsul.util.throttle import LogDeduplicator
 
 log = logging.getLogger("proconsul.prepared_query")
 
@@ -47,7 +47,7 @@ class Execution:
     ) -> None:
         """`datacenters()` returns all known ones, the nearest first."""
         self._context, self._tokens, self._datacenters = context, tokens, datacenters
-        self._failures = News()
+        self._failures = LogDeduplicator()
 
     async def resolved(self, request: q.PreparedQueryExecuteRequest) -> q.PreparedQuery:
         """Returns the query for an ID or a name, with its template filled in. Raises `DomainError`."""
@@ -161,7 +161,7 @@ class Execution:
                 )
             except (ProconsulError, TimeoutError) as error:
                 what = f"{query.service.service} {datacenter}"
-                again = not self._failures.is_news(what, asyncio.get_running_loop().time())
+                again = not self._failures.should_log(what, asyncio.get_running_loop().time())
                 log.log(
                     logging.DEBUG if again else logging.WARNING,
                     "Failed querying for service in datacenter: service=%s datacenter=%s error=%s",

@@ -502,7 +502,7 @@ def test_a_large_view_is_read_between_other_work_though_its_sender_has_closed() 
         machine.handle_timer(machine.get_timer() or 0.0)
         known.append(len(machine.nodes))
         assert len(known) < 200
-    assert known.count(1) > 10, "it is read in portions"
+    assert known.count(1) > 10, "it is read in steps"
     assert sorted({*known}) == list(range(1, 502, 20)), "and so are its nodes taken over"
 
 

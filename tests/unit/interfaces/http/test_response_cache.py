@@ -27,7 +27,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.dependencies import collecting
 from proconsul.rpc.limits import Rates
 from proconsul.state.kv import COMMITS_COMPARED_MAX
-from proconsul.telemetry.counted import noting
+from proconsul.telemetry.recording import record_metrics
 
 POLICY = "5a000000-0000-0000-0000-000000000001"
 
@@ -227,7 +227,7 @@ def test_work_that_a_request_leaves_behind_changes_nothing_about_its_answer() ->
     """Tasks have the context of the request that started them."""
 
     async def test(http: HttpInMemory) -> None:
-        with collecting() as dependencies, noting() as counted:
+        with collecting() as dependencies, record_metrics() as counted:
             assert (
                 http.core.try_rpc(methods.KVS_GET, KeyRequest(datacenter="dc1", key="k"))
                 is not None

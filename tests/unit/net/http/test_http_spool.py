@@ -149,10 +149,10 @@ def test_a_body_for_which_there_is_no_room_is_refused(monkeypatch: pytest.Monkey
             assert b"do not fit on the disk" in text
             await until(lambda: server.kept._open == 0)
 
-    def room(where: str | int) -> int:
+    def usable_bytes(where: str | int) -> int:
         return 5_000_000 - (os.fstat(where).st_size if isinstance(where, int) else 0)
 
-    monkeypatch.setattr(spool, "room", room)
+    monkeypatch.setattr(spool, "usable_bytes", usable_bytes)
     serve(body)
 
 
@@ -162,9 +162,9 @@ def test_a_slow_disk_stops_the_client_and_nobody_else(monkeypatch: pytest.Monkey
     def slow(where: str | int) -> int:
         if isinstance(where, int):
             assert disk.wait(20)
-        return disk_space.room(where)
+        return disk_space.usable_bytes(where)
 
-    monkeypatch.setattr(spool, "room", slow)
+    monkeypatch.setattr(spool, "usable_bytes", slow)
     size = 64 << 20
 
     async def body(server: HttpServer, connect: Connect) -> None:

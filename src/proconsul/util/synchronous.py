@@ -17,7 +17,7 @@ WOULD_WAIT: Final = _Unfinished.WOULD_WAIT
 """Differs from every result of a coroutine, including None."""
 
 
-def run_at_once(coroutine: Coroutine[Any, Any, T]) -> T | _Unfinished:
+def run_synchronously(coroutine: Coroutine[Any, Any, T]) -> T | _Unfinished:
     """Returns the coroutine's result, or raises its error. If it suspends, returns `WOULD_WAIT`.
 
     A coroutine that suspends is closed. Its work up to that point must therefore be safe to repeat.

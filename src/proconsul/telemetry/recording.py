@@ -10,11 +10,11 @@ from typing import TypeAlias
 Labels: TypeAlias = tuple[tuple[str, str], ...]
 _Count: TypeAlias = Callable[[str, float, Labels, int], None]
 
-NOTES_MAX = 256
+ENTRIES_MAX = 256
 """A request counts a handful of things, but a blocking query may count for minutes."""
 
 
-class Counted:
+class MetricsRecording:
     """Counters and timers, each with the function that counts it."""
 
     __slots__ = ("counters", "is_open", "timers")
@@ -28,7 +28,7 @@ class Counted:
     @property
     def has_capacity(self) -> bool:
         """True if another entry may be added."""
-        return self.is_open and len(self.counters) + len(self.timers) < NOTES_MAX
+        return self.is_open and len(self.counters) + len(self.timers) < ENTRIES_MAX
 
     def repeat(self, took_ms: float, times: int = 1) -> None:
         """Counts everything again, for `times` requests. Each timer gets the duration `took_ms`."""
@@ -37,27 +37,27 @@ class Counted:
         for count, name, labels in self.timers:
             count(name, took_ms, labels, times)
 
-    def only(self, prefixes: tuple[str, ...]) -> Counted:
+    def only(self, prefixes: tuple[str, ...]) -> MetricsRecording:
         """Returns the entries whose names begin with one of `prefixes`."""
-        chosen = Counted()
-        chosen.counters = [note for note in self.counters if note[1].startswith(prefixes)]
-        chosen.timers = [note for note in self.timers if note[1].startswith(prefixes)]
+        chosen = MetricsRecording()
+        chosen.counters = [entry for entry in self.counters if entry[1].startswith(prefixes)]
+        chosen.timers = [entry for entry in self.timers if entry[1].startswith(prefixes)]
         return chosen
 
 
-_current: ContextVar[Counted | None] = ContextVar("counted", default=None)
+_current: ContextVar[MetricsRecording | None] = ContextVar("recording", default=None)
 current = _current.get
 """Returns the recording of this context, or None. Add to it only if it has capacity."""
 
 
 @contextmanager
-def noting(counted: Counted | None = None) -> Iterator[Counted]:
-    """Records the metrics that the block emits in the current context. Appends to `counted` if given."""
-    counted = counted or Counted()
-    counted.is_open = True
-    before = _current.set(counted)
+def record_metrics(recording: MetricsRecording | None = None) -> Iterator[MetricsRecording]:
+    """Records the metrics that the block emits in the current context. Appends to `recording` if given."""
+    recording = recording or MetricsRecording()
+    recording.is_open = True
+    before = _current.set(recording)
     try:
-        yield counted
+        yield recording
     finally:
-        counted.is_open = False
+        recording.is_open = False
         _current.reset(before)
