@@ -41,7 +41,7 @@ from proconsul.domain.decode_steps import decode_steps
 from proconsul.domain.filters.filter import FilterError, filter_in_steps
 from proconsul.domain.golang.decode import decode_service_definition
 from proconsul.domain.golang.json import to_json
-from proconsul.domain.golang.parse import GoDecodeError, float_steps, parse_json
+from proconsul.domain.golang.parse import GoDecodeError, parse_json, with_floats
 from proconsul.domain.golang.weak_decode import WeakDecodeError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.regexps.regexps import RegexpError, compile_regexp
@@ -408,7 +408,7 @@ _ENTRIES = [
 
 def _config_entry(data: bytes) -> None:
     """Decoded, normalised, validated, shown, sent and received."""
-    entry = normalize(from_map(run_to_completion(float_steps(parse_json(data)))))
+    entry = normalize(from_map(with_floats(parse_json(data))))
     to_json(view(entry))
     validate(entry)
     request = ConfigEntryRequest("upsert", "dc1", entry)

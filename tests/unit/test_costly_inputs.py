@@ -13,7 +13,7 @@ import pytest
 from proconsul.agent.checks import network as probes
 from proconsul.domain.acl.names import MAY_READ, Names
 from proconsul.domain.acl.rules import Rule, RulesError
-from proconsul.domain.acl.translate import translate_legacy_rules, translation_steps
+from proconsul.domain.acl.translate import translate_legacy_rules
 from proconsul.domain.filters import grammar
 from proconsul.domain.filters.filter import FilterError
 from proconsul.domain.regexps.regexps import RegexpError, compile_regexp, matching
@@ -149,11 +149,11 @@ def test_files_may_have_longer_tokens_than_rules() -> None:
     ids=["commas", "JSON", "nested"],
 )  # fmt: skip
 def test_long_lists_in_rules_are_read_in_steps(rules: str) -> None:
-    assert sum(1 for _ in translation_steps(rules)) > 1000
+    assert sum(1 for _ in translate_legacy_rules(rules)) > 1000
 
 
 def test_json_is_read_in_steps_before_its_error_is_found() -> None:
-    steps = hcl.parse_in_steps('{"a":[' + "1," * 1000 + "!")
+    steps = hcl.parse('{"a":[' + "1," * 1000 + "!")
     assert len(list(islice(steps, 1000))) == 1000
     with pytest.raises(hcl.HclError, match="Expecting value: line 1 column 2007"):
         run_to_completion(steps)

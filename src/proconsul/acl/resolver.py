@@ -7,29 +7,30 @@ equal rules get the same authorizer, so that their reads are shared.
 
 from __future__ import annotations
 
-import hashlib
+import asyncio
 import logging
 from collections.abc import Hashable
+from functools import lru_cache
 from weakref import WeakValueDictionary
 
 from proconsul.acl.remote_rows import AclRemoteError, Environment, RemoteRows, Until
 from proconsul.acl.settings import AclSettings
-from proconsul.acl.token_rows import TokenRows, TokenSource, computed
+from proconsul.acl.token_rows import TokenRows, TokenSource
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer, authorizer_in_steps
+from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
 from proconsul.domain.acl.rules import (
     NO_RULES,
     PolicyRules,
     RulesError,
     Syntax,
-    merged_in_steps,
-    rules_in_steps,
+    merge_rules,
+    parse_rules,
 )
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
 from proconsul.rpc.token_watches import TokenWatches
+from proconsul.runtime.workers import compute
 from proconsul.util.defaults import ANONYMOUS_SECRET
-from proconsul.util.steps import ROWS_PER_STEP, Steps
 from proconsul.util.synchronous import WOULD_WAIT, run_synchronously
 from proconsul.util.throttle import LogDeduplicator
 
@@ -40,22 +41,12 @@ ROOTS = frozenset({"allow", "deny", "manage"})
 ENTRIES_MAX = 10_240
 POLICIES_MAX = 1024
 SHORT_RULES_CHARS = 4096
-"""Rules up to this length are parsed at once, without waiting for a turn."""
+"""Rules up to this length are parsed on the event loop, and longer ones on a thread."""
 
 
 class RootDeniedError(errors.DomainError):
     def __init__(self) -> None:
         super().__init__(errors.ACL_ROOT_DENIED)
-
-
-def _digest(policies: list[ACLPolicy]) -> Steps[bytes]:
-    """Returns a short key for the rules. A tuple of thousands would be hashed and compared in one piece."""
-    digest = hashlib.sha256()
-    for policy in policies:
-        rules = policy.rules.encode("utf-8", "surrogatepass")
-        digest.update(b"%d %d " % (policy.syntax, len(rules)) + rules)
-        yield
-    return digest.digest()
 
 
 class TokenResolver:
@@ -84,7 +75,8 @@ class TokenResolver:
         self._changes = 0
         """How often something changed that rights depend on."""
         self._failures = LogDeduplicator()
-        self._parsed: dict[tuple[str, int], PolicyRules] = {}
+        self._parse = lru_cache(POLICIES_MAX)(parse_rules)
+        self._compiling = WeakValueDictionary[Hashable, asyncio.Lock]()
         self._authorizers: dict[Hashable, Authorizer] = {}
         self._in_use: WeakValueDictionary[Hashable, Authorizer] = WeakValueDictionary()
         """Equal rules keep their authorizer while it is in use, since a new one ends blocking queries."""
@@ -98,7 +90,7 @@ class TokenResolver:
         return self.settings.enabled and not self._remote.are_disabled
 
     def known(self, secret: str) -> Authorizer | None:
-        """Returns the authorizer of a token; None if that needs a call or several turns. Use `resolve` then.
+        """Returns the authorizer of a token; None if that needs a call or a thread. Use `resolve` then.
 
         Raises `AclNotFoundError`, `RootDeniedError`, `PermissionDeniedError`, `RulesError`.
         """
@@ -126,7 +118,7 @@ class TokenResolver:
                 logging.ERROR if is_new else logging.DEBUG, "Error resolving token: error=%s", error
             )
             return self._down if self.enabled else EVERYTHING
-        found = await self._compiled(policies)
+        found = await self._authorizer_of(policies)
         if self._changes == changes:  # a change in the meantime may be missing from the result
             self._remember(secret, found, until.moment)
         return found
@@ -187,51 +179,33 @@ class TokenResolver:
         self.watches.acls_changed.set()
         self._known.clear()
 
-    async def _compiled(self, policies: list[ACLPolicy]) -> Authorizer:
+    async def _authorizer_of(self, policies: list[ACLPolicy]) -> Authorizer:
         # The order matters: of rules that contradict each other in levels like "Read", the first one counts.
-        are_few = len(policies) <= ROWS_PER_STEP
-        key: Hashable = (
-            tuple((policy.rules, policy.syntax) for policy in policies)
-            if are_few
-            else await computed(_digest(policies), is_short=False)
-        )
-        found = self._in_use.get(key)
-        if found is None:
-            is_short = are_few and sum(len(row.rules) for row in policies) <= SHORT_RULES_CHARS
-            made = await computed(self._made(policies), is_short=is_short)
-            if len(self._authorizers) >= POLICIES_MAX:
-                self._authorizers.clear()
-            found = self._in_use.setdefault(key, made)  # others may have been faster
-            self._authorizers[key] = found
+        key = tuple((policy.rules, policy.syntax) for policy in policies)
+        if (found := self._in_use.get(key)) is not None:
+            return found
+        async with self._compiling.setdefault(key, asyncio.Lock()):
+            if (found := self._in_use.get(key)) is None:
+                is_short = sum(len(row.rules) + 1 for row in policies) <= SHORT_RULES_CHARS
+                found = (
+                    self._compile(policies) if is_short else await compute(self._compile, policies)
+                )
+                if len(self._authorizers) >= POLICIES_MAX:
+                    self._authorizers.clear()
+                self._in_use[key] = self._authorizers[key] = found
         return found
 
-    def merged_rules(self, policies: list[ACLPolicy]) -> Steps[PolicyRules]:
-        """Returns the rules of all these policies together. Raises `RulesError`."""
-        return (yield from merged_in_steps((yield from self._all_rules(policies))))
+    def _compile(self, policies: list[ACLPolicy]) -> Authorizer:
+        return PolicyAuthorizer(self.merged_rules(policies), default_allow=self._default_allow)
 
-    def _made(self, policies: list[ACLPolicy]) -> Steps[Authorizer]:
-        rules = yield from self._all_rules(policies)
-        return (yield from authorizer_in_steps(rules, default_allow=self._default_allow))
+    def merged_rules(self, policies: list[ACLPolicy]) -> PolicyRules:
+        """Returns the rules of all these policies together. It is thread-safe. Raises `RulesError`."""
+        return merge_rules(map(self._rules, policies))
 
-    def _all_rules(self, policies: list[ACLPolicy]) -> Steps[list[PolicyRules]]:
-        rules = list[PolicyRules]()
-        for policy in policies:
-            one = yield from self._rules(policy)
-            rules.append(one)
-            yield
-        return rules
-
-    def _rules(self, policy: ACLPolicy) -> Steps[PolicyRules]:
-        key = policy.rules, policy.syntax
-        found = self._parsed.get(key)
-        if found is None:
-            try:
-                found = yield from rules_in_steps(policy.rules, Syntax(policy.syntax))
-            except (RulesError, ValueError) as error:
-                raise RulesError(
-                    f'failed to parse the ACL policies: failed to parse "{policy.name}": {error}'
-                ) from None
-            if len(self._parsed) >= POLICIES_MAX:
-                self._parsed.clear()
-            self._parsed[key] = found
-        return found
+    def _rules(self, policy: ACLPolicy) -> PolicyRules:
+        try:
+            return self._parse(policy.rules, Syntax(policy.syntax))
+        except (RulesError, ValueError) as error:
+            raise RulesError(
+                f'failed to parse the ACL policies: failed to parse "{policy.name}": {error}'
+            ) from None

@@ -1,7 +1,7 @@
 """A token with its policies and roles: from this agent's own state, or from other servers.
 
 This is the part of `ACLResolver` in agent/consul/acl.go that finds rows. `TokenSource` has those that are
-known here, and `remote_rows` asks for the others. Many rows are looked up in steps. As in Consul, they may
+known here, and `remote_rows` asks for the others. As in Consul, the rows may
 come from different versions of the state, but none is older than the beginning of the lookup.
 """
 
@@ -16,13 +16,10 @@ from proconsul.domain import errors
 from proconsul.domain.acl.identities import (
     embedded_policy,
     has_links,
-    link_count,
     linked_policies,
     valid_policies,
 )
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
-from proconsul.runtime.scheduler import run_steps, unlimited
-from proconsul.util.steps import ROWS_PER_STEP, Steps, run_to_completion
 
 log = logging.getLogger("proconsul.acl")
 
@@ -30,14 +27,6 @@ T = TypeVar("T")
 
 ATTEMPTS_MAX = 5
 """How often a token is looked up that changes while its policies are asked for."""
-
-
-async def computed(steps: Steps[T], *, is_short: bool) -> T:
-    """Runs a part of the work of resolving a token. A short part never waits, and is never refused."""
-    if is_short:
-        return run_to_completion(steps)
-    with unlimited():
-        return await run_steps(steps)
 
 
 class TokenSource(Protocol):
@@ -110,11 +99,9 @@ class TokenRows:
             embedded = embedded_policy(token)
             return [] if embedded is None else [embedded]
         roles = await self.roles_of(token, until)
-        is_short = link_count(token) + sum(map(link_count, roles[:ROWS_PER_STEP])) <= ROWS_PER_STEP
-        ids = await computed(linked_policies(token, roles), is_short=is_short)
+        ids = linked_policies(token, roles)
         linked = await self._linked(self._source.policy, self._remote.policies, token, ids, until)
-        valid = valid_policies(token, roles, linked, self._env.datacenter)
-        return await computed(valid, is_short=is_short)
+        return valid_policies(token, roles, linked, self._env.datacenter)
 
     async def roles_of(self, token: ACLToken, until: Until) -> list[ACLRole]:
         ids = [link.id for link in token.roles or ()]
@@ -130,23 +117,16 @@ class TokenRows:
     ) -> list[T]:
         """The rows with these ids. Those that do not exist any more are left out."""
         found, elsewhere = list[T](), list[str]()
-
-        def look_up() -> Steps[None]:
-            for count, row_id in enumerate(ids, start=1):
-                is_final, row = look(row_id)
-                if row is not None:
-                    found.append(row)
-                elif is_final:  # this is normal, because a role keeps its links to deleted policies
-                    log.debug(
-                        "%s not found for identity: id=%s accessorID=%s",
-                        memory.noun, row_id, token.accessor_id,
-                    )  # fmt: skip
-                else:
-                    elsewhere.append(row_id)
-                if count % ROWS_PER_STEP == 0:
-                    yield
-
-        await computed(look_up(), is_short=len(ids) <= ROWS_PER_STEP)
+        for row_id in ids:
+            is_final, row = look(row_id)
+            if row is not None:
+                found.append(row)
+            elif is_final:  # this is normal, because a role keeps its links to deleted policies
+                log.debug(
+                    "%s not found for identity: id=%s accessorID=%s", memory.noun, row_id, token.accessor_id
+                )  # fmt: skip
+            else:
+                elsewhere.append(row_id)
         if elsewhere:
             found += await self._remote.linked(memory, token, elsewhere, until)
         return found

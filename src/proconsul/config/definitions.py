@@ -19,7 +19,6 @@ from proconsul.domain.later_fields import WITHOUT_EFFECT, without_field, without
 from proconsul.domain.registration import service_problem
 from proconsul.util.goduration import format_duration_ns
 from proconsul.util.naming import go_name
-from proconsul.util.steps import run_to_completion
 
 _SPECIAL = {
     "id": "ID", "args": "Args", "grpc_use_tls": "GRPCUseTLS", "h2ping": "H2PING",
@@ -70,7 +69,7 @@ def service_body(tree: Mapping[str, Any], source: str) -> dict[str, Any]:
 
 def _refused_by_the_catalog(body: dict[str, Any]) -> str | None:
     try:
-        problem = run_to_completion(service_problem(decode_service_definition(body)))
+        problem = service_problem(decode_service_definition(body))
     except GoDecodeError as error:
         return str(error)
     return " ".join(problem.split()) if problem else None

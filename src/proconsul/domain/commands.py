@@ -33,7 +33,6 @@ from proconsul.domain.session import SessionRequest
 from proconsul.domain.txn import TxnOp, TxnRequest
 from proconsul.domain.validate import free_form_problem
 from proconsul.util.errors import WireError
-from proconsul.util.steps import run_to_completion
 
 _FLOAT32_MAX = 3.4e38
 
@@ -83,7 +82,7 @@ def check_command(type_: MessageType, body: bytes) -> None:
     if request_type is KVSRequest and is_byte_field(request.dir_ent.raw_value):
         return  # Most writes end here, since the value is their only untyped field.
     for struct in request if isinstance(request, list) else (request,):
-        run_to_completion(check_loose_fields(struct))
+        check_loose_fields(struct)
         _check_for_consul(struct)
 
 

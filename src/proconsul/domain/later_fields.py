@@ -9,8 +9,6 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Mapping
 from typing import Any, NamedTuple, TypeAlias
 
-from proconsul.domain.golang.decode import has_too_many_fields
-
 WITHOUT_EFFECT = {
     "locality": "instances nearby are not preferred by region and zone",
     "proxy.access_logs": "Envoy writes no access logs unless proxy.config says so",
@@ -97,7 +95,7 @@ def _with_one_port(service: Mapping[str, Any]) -> Mapping[str, Any]:
         return service
     default: dict[str, Any] = {}
     for at, port in enumerate(ports):
-        if not isinstance(port, dict) or has_too_many_fields(port):
+        if not isinstance(port, dict):
             return service
         named = {name.lower(): value for name, value in port.items()}
         if not at or (named.get("default") and not default.get("default")):

@@ -15,16 +15,15 @@ from msgspec import Raw
 
 from proconsul.domain.base import bytes_of, decode, encode, is_byte_field, is_nil
 from proconsul.domain.definitions import SidecarDefinition
-from proconsul.domain.validate import free_form_steps
+from proconsul.domain.validate import free_form_problem
 from proconsul.util.errors import WireError
-from proconsul.util.steps import Steps
 from proconsul.wire.gotime import is_time
 
 _BYTES = frozenset({"raw_value", "raw_hash"})
 """All other fields whose names begin with `raw_` are times."""
 
 
-def check_loose_fields(struct: msgspec.Struct, path: str = "") -> Steps[None]:
+def check_loose_fields(struct: msgspec.Struct, path: str = "") -> None:
     """Raises `WireError` with the path of the first field that a server could not read."""
     for name, key, default in _loose_fields(type(struct)):
         value = getattr(struct, name)
@@ -33,12 +32,11 @@ def check_loose_fields(struct: msgspec.Struct, path: str = "") -> Steps[None]:
         if isinstance(value, Raw):
             _check_raw(name, value, path + key)
         elif isinstance(value, msgspec.Struct):
-            yield from check_loose_fields(value, f"{path}{key}.")
+            check_loose_fields(value, f"{path}{key}.")
         elif isinstance(value, list):
             for at, row in enumerate(value):
-                yield from check_loose_fields(row, f"{path}{key}[{at}].")
-                yield
-        elif value and (problem := (yield from free_form_steps(value, path + key))):
+                check_loose_fields(row, f"{path}{key}[{at}].")
+        elif value and (problem := (free_form_problem(value, path + key))):
             raise WireError(problem)
         elif name == "sidecar_service":
             connect = decode(encode(value), SidecarDefinition).connect

@@ -17,13 +17,12 @@ from proconsul.domain.definitions import (
     multierror,
     validate_status,
 )
-from proconsul.domain.golang.decode import definition_steps
+from proconsul.domain.golang.decode import decode_service_definition
 from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.validate import check_service, check_service_meta, check_weights
-from proconsul.util.steps import Steps, mapped
 
 
-def service_problem(definition: ServiceDefinition) -> Steps[str | None]:
+def service_problem(definition: ServiceDefinition) -> str | None:
     """Returns the first error with which the catalog would refuse it, with Consul's text, or None."""
     service = definition.service
     if not service.service:
@@ -32,7 +31,6 @@ def service_problem(definition: ServiceDefinition) -> Steps[str | None]:
         return "Invalid service address"
     if wrong := _excess(definition):
         return wrong
-    yield
     if wrong := check_weights(service.weights):
         return f"Invalid Weights: {wrong}"
     if wrong := check_service_meta(service.kind, service.meta):
@@ -40,7 +38,7 @@ def service_problem(definition: ServiceDefinition) -> Steps[str | None]:
     if problems := check_service(service):
         return multierror(problems)
     try:
-        if wrong := (yield from _check_problem(definition.checks)):
+        if wrong := (_check_problem(definition.checks)):
             return wrong
     except DefinitionError as error:
         return f"Invalid check: {error}"
@@ -48,8 +46,8 @@ def service_problem(definition: ServiceDefinition) -> Steps[str | None]:
     if sidecar is None:
         return None
     try:
-        given = yield from definition_steps(sidecar)
-        return _excess(given) or (yield from _check_problem(given.checks))
+        given = decode_service_definition(sidecar)
+        return _excess(given) or (_check_problem(given.checks))
     except (DefinitionError, GoDecodeError) as error:
         return f"Bad request: Invalid check in sidecar_service: {error}"
 
@@ -60,9 +58,10 @@ def _excess(definition: ServiceDefinition) -> str | None:
     return too_many or excess_in_service(service)
 
 
-def _check_problem(checks: Sequence[CheckType]) -> Steps[str | None]:
+def _check_problem(checks: Sequence[CheckType]) -> str | None:
     """Returns an error text or None. Raises `DefinitionError` for a check that cannot run."""
-    yield from mapped(checks, CheckType.validate)
+    for check in checks:
+        check.validate()
     if any(check.status and not validate_status(check.status) for check in checks):
         return "Status for checks must 'passing', 'warning', 'critical'"
     return None

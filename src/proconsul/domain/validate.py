@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
-from itertools import count, islice
+from itertools import islice
 from typing import Any
 
 from proconsul.domain.catalog import (
@@ -20,7 +20,6 @@ from proconsul.domain.catalog import (
 from proconsul.domain.golang.parse import NESTING_MAX
 from proconsul.util.address import host_port
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import ROWS_PER_STEP, Steps, run_to_completion
 
 _RESERVED_PREFIX = "consul-"
 _PAIRS_MAX = 64
@@ -116,21 +115,12 @@ def free_form_problem(value: object, path: str, *, nulls: bool = True) -> str | 
     If a Consul server finds such data in the log, it stops, and stops again after every start. Without
     `nulls`, null is also an error, as in the settings of proxies (`lib.MapWalk`).
     """
-    return run_to_completion(free_form_steps(value, path, nulls=nulls))
-
-
-def free_form_steps(value: object, path: str, *, nulls: bool = True) -> Steps[str | None]:
-    """Does the same as `free_form_problem`, in steps."""
-    problem = yield from _free_form_problem(value, nulls, NESTING_MAX, count(1))
+    problem = _free_form_problem(value, nulls, NESTING_MAX)
     return None if problem is None else path + problem
 
 
-def _free_form_problem(
-    value: object, nulls: bool, levels: int, seen: Iterator[int]
-) -> Steps[str | None]:
+def _free_form_problem(value: object, nulls: bool, levels: int) -> str | None:
     """Returns the rest of the path and the problem. Keys may be long, so paths are built only for errors."""
-    if next(seen) % ROWS_PER_STEP == 0:
-        yield
     if not isinstance(value, (dict, list)):
         if value is None:
             return None if nulls else " is null: leave it out"
@@ -145,7 +135,7 @@ def _free_form_problem(
     for key, item in items:
         if is_map and not isinstance(key, (str, bytes)):
             return f": {key!r} is a key and no text"
-        if (problem := (yield from _free_form_problem(item, nulls, levels - 1, seen))) is not None:
+        if (problem := _free_form_problem(item, nulls, levels - 1)) is not None:
             return f".{key[:_KEY_LENGTH_MAX]!s}{problem}" if is_map else f"[{key}]{problem}"
     return None
 

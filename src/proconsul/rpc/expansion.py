@@ -140,7 +140,7 @@ def _is_counted(method: Method, body: bytes) -> bool:
 def _checked(body: bytes, method: Method, tally: Tally | None) -> Steps[Any]:
     request = yield from decode_steps(body, cast("type[Any]", method.request), tally)
     if not method.is_read:
-        yield from check_loose_fields(request)
+        check_loose_fields(request)
     return request
 
 

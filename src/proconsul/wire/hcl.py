@@ -5,38 +5,27 @@ All servers of a quorum must read a policy in the same way, including Consul's. 
 order and their repetitions (a rule that is written twice is two rules), and errors have Go's texts and
 positions.
 
-Raises only `HclError`. Length and nesting are limited, and long texts are read in steps.
+Raises only `HclError`. Length and nesting are limited.
 """
 
 from __future__ import annotations
 
 import json
-import re
-from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 import msgspec
 
-from proconsul.util.steps import Steps, mapped, run_to_completion
-from proconsul.wire.hcl_scanner import TOKEN_FACTOR, HclError, Kind, Scanner, Token
+from proconsul.wire.hcl_scanner import HclError, Kind, Scanner, Token
 
 __all__ = [
-    "HclError", "Item", "Items", "Kind", "Literal", "Node", "Token", "Values", "parse", "parse_in_steps",
+    "HclError", "Item", "Items", "Kind", "Literal", "Node", "Token", "Values", "parse",
 ]  # fmt: skip
 
-T = TypeVar("T")
 
 TEXT_CHARS_MAX = 1 << 20
 """A policy has a few hundred characters. Reading a text of this length takes about a second."""
 DEPTH_MAX = 32
-_USUAL_KEYS = 2
-_CONVERTED_CHARS = 16 * 1024
-STRING_CHARS_MAX = 8192
-"""The limit of `parse_in_steps` for heredocs and strings with escapes, each of which is read in one step."""
-JSON_VALUES_MAX = 50_000
-"""The limit of `parse_in_steps` for the values of a text in JSON, which are freed in one step."""
-_JSON_SPACE = re.compile(r"[ \t\r\n]+")
 
 
 class Literal(msgspec.Struct, frozen=True, gc=False):
@@ -81,18 +70,18 @@ class _EndOfFile(Exception):
 
 
 class _Parser:
-    def __init__(self, text: str, string_chars_max: int) -> None:
-        self._scanner = Scanner(text, string_chars_max)
+    def __init__(self, text: str) -> None:
+        self._scanner = Scanner(text)
         self._depth = 0
 
-    def file(self) -> Steps[Items]:
-        return (yield from self._items(within=False, at="1:1"))
+    def file(self) -> Items:
+        return self._items(within=False, at="1:1")
 
     @staticmethod
     def _fail(token: Token, reason: str) -> HclError:
         return HclError(f"At {token.at}: {reason}")
 
-    def _items(self, *, within: bool, at: str) -> Steps[Items]:
+    def _items(self, *, within: bool, at: str) -> Items:
         scanner, found = self._scanner, list[Item]()
         while True:
             if within:
@@ -101,26 +90,25 @@ class _Parser:
                 if closing:
                     break
             try:
-                found.append((yield from self._item()))
+                found.append(self._item())
             except _EndOfFile:
                 break
-            yield
             if scanner.scan().kind is not Kind.COMMA:
                 scanner.unscan()
         return Items(tuple(found), at)
 
-    def _item(self) -> Steps[Item]:
-        keys, token = yield from self._keys()
+    def _item(self) -> Item:
+        keys, token = self._keys()
         if token.kind is Kind.ASSIGN:
-            return Item(keys, (yield from self._value()))
+            return Item(keys, (self._value()))
         if token.kind is Kind.LBRACE:
-            return Item(keys, (yield from self._object(token)))
+            return Item(keys, (self._object(token)))
         names = " ".join(key.text for key in keys)
         raise self._fail(
             token, f"key '{names}' expected start of object ('{{') or assignment ('=')"
         )
 
-    def _keys(self) -> Steps[tuple[tuple[Token, ...], Token]]:
+    def _keys(self) -> tuple[tuple[Token, ...], Token]:
         """Returns the keys, and the token after them."""
         keys: list[Token] = []
         while True:
@@ -128,8 +116,6 @@ class _Parser:
             match token.kind:
                 case Kind.IDENT | Kind.STRING:
                     keys.append(token)
-                    if len(keys) > _USUAL_KEYS:
-                        yield
                     continue
                 case Kind.EOF if not keys:
                     raise _EndOfFile
@@ -148,15 +134,15 @@ class _Parser:
                         token, f"expected: IDENT | STRING | ASSIGN | LBRACE got: {other.value}"
                     )
 
-    def _value(self) -> Steps[Node]:
+    def _value(self) -> Node:
         token = self._scanner.scan()
         match token.kind:
             case Kind.NUMBER | Kind.FLOAT | Kind.BOOL | Kind.STRING | Kind.HEREDOC:
                 return Literal(token)
             case Kind.LBRACE:
-                return (yield from self._object(token))
+                return self._object(token)
             case Kind.LBRACK:
-                return (yield from self._list(token))
+                return self._list(token)
             case Kind.EOF:
                 raise _EndOfFile
             case _:
@@ -167,20 +153,19 @@ class _Parser:
         if self._depth > DEPTH_MAX:
             raise self._fail(token, f"nested deeper than {DEPTH_MAX} levels")
 
-    def _object(self, opening: Token) -> Steps[Items]:
+    def _object(self, opening: Token) -> Items:
         self._descend(opening)
-        found = yield from self._items(within=True, at=opening.at)
+        found = self._items(within=True, at=opening.at)
         token = self._scanner.scan()
         if token.kind is not Kind.RBRACE:
             raise self._fail(token, f"object expected closing RBRACE got: {token.kind.value}")
         self._depth -= 1
         return found
 
-    def _list(self, opening: Token) -> Steps[Values]:
+    def _list(self, opening: Token) -> Values:
         self._descend(opening)
         found, need_comma = list[Node](), False
         while True:
-            yield
             token = self._scanner.scan()
             if need_comma and token.kind not in {Kind.COMMA, Kind.RBRACK}:
                 raise self._fail(
@@ -194,10 +179,10 @@ class _Parser:
                 case Kind.COMMA:
                     need_comma = False
                 case Kind.LBRACE:
-                    found.append((yield from self._object(token)))
+                    found.append(self._object(token))
                     need_comma = True
                 case Kind.LBRACK:
-                    found.append((yield from self._list(token)))
+                    found.append(self._list(token))
                 case Kind.RBRACK:
                     self._depth -= 1
                     return Values(tuple(found), opening.at)
@@ -206,36 +191,12 @@ class _Parser:
 
 
 def parse(text: str, *, chars_max: int = TEXT_CHARS_MAX) -> Items:
-    """Parses HCL or JSON at once. It is for files, so long strings and comments are allowed."""
-    return run_to_completion(_parsed(text, chars_max, chars_max, chars_max))
-
-
-def parse_in_steps(text: str) -> Steps[Items]:
-    """Parses HCL, or JSON if the first character is `{`, in short steps. Raises `HclError`."""
-    return _parsed(text, TEXT_CHARS_MAX, STRING_CHARS_MAX, JSON_VALUES_MAX)
-
-
-def _parsed(text: str, chars_max: int, string_chars_max: int, json_values_max: int) -> Steps[Items]:
+    """Parses HCL, or JSON if the first character is `{`. Raises `HclError`."""
     if len(text) > chars_max:
         raise HclError(f"{len(text)} characters are too many: at most {chars_max}")
-    if not text.lstrip().startswith("{"):
-        return (yield from _Parser((yield from _with_unix_lines(text)), string_chars_max).file())
-    if sum(map(text.count, "{[,")) > json_values_max:
-        raise HclError(f"more than {json_values_max} values in JSON: use HCL, or several policies")
-    yield
-    parser = _JsonParser(text, TOKEN_FACTOR * string_chars_max)
-    return (yield from _flattened((yield from parser.file())))
-
-
-def _with_unix_lines(text: str) -> Steps[str]:
-    parts, start = [], 0
-    while start < len(text):
-        end = start + _CONVERTED_CHARS
-        end += text[end - 1 : end + 1] == "\r\n"
-        parts.append(text[start:end].replace("\r\n", "\n"))
-        start = end
-        yield
-    return "".join(parts)
+    if text.lstrip().startswith("{"):
+        return _flattened(_parse_json(text))
+    return _Parser(text.replace("\r\n", "\n")).file()
 
 
 # --- JSON
@@ -249,106 +210,67 @@ def _json_token(kind: Kind, text: str) -> Token:
     return Token(kind, json.dumps(text) if kind is Kind.STRING else text, text, 0, "-")
 
 
-class _JsonParser:
-    """Reads objects and lists in steps. The standard library decodes all other values."""
-
-    def __init__(self, text: str, token_chars_max: int) -> None:
-        self._text, self._at, self._token_chars_max = text, 0, token_chars_max
-        self._decode = json.JSONDecoder(
+def _parse_json(text: str) -> Items:
+    try:
+        value = json.loads(
+            text,
+            object_pairs_hook=tuple,  # keeps repeated keys
             parse_constant=_refuse,
             parse_int=partial(_json_token, Kind.NUMBER),
             parse_float=partial(_json_token, Kind.FLOAT),
-        ).raw_decode
-
-    def file(self) -> Steps[Items]:
-        found = yield from self._value(DEPTH_MAX)
-        if self._peek():
-            raise self._fail("Extra data")
-        assert isinstance(found, Items)
-        return found
-
-    def _fail(self, reason: str) -> HclError:
-        return HclError(str(json.JSONDecodeError(reason, self._text, self._at)))
-
-    def _peek(self) -> str:
-        """Skips white space, and returns the next character; "" at the end."""
-        if (space := _JSON_SPACE.match(self._text, self._at)) is not None:
-            self._at = space.end()
-        return self._text[self._at : self._at + 1]
-
-    def _takes(self, char: str) -> bool:
-        is_next = self._peek() == char
-        self._at += is_next
-        return is_next
-
-    def _value(self, depth: int) -> Steps[Node]:
-        if depth == 0:
-            raise HclError(f"nested deeper than {DEPTH_MAX} levels")
-        if self._takes("["):
-            values = yield from self._members("]", partial(self._value, depth - 1))
-            return Values(values, "-")
-        if self._takes("{"):
-            return Items((yield from self._members("}", partial(self._item, depth - 1))), "-")
-        return Literal(self._token())
-
-    def _members(self, closing: str, member: Callable[[], Steps[T]]) -> Steps[tuple[T, ...]]:
-        found: list[T] = []
-        while not self._takes(closing):
-            if found and not self._takes(","):
-                raise self._fail("Expecting ',' delimiter")
-            found += [(yield from member())]
-            yield
-        return tuple(found)
-
-    def _item(self, depth: int) -> Steps[Item]:
-        if self._peek() != '"':
-            raise self._fail("Expecting property name enclosed in double quotes")
-        key = self._token()
-        if not self._takes(":"):
-            raise self._fail("Expecting ':' delimiter")
-        return Item((key,), (yield from self._value(depth)))
-
-    def _token(self) -> Token:
-        try:
-            value, end = self._decode(self._text, self._at)
-        except ValueError as error:
-            raise HclError(str(error)) from None
-        if end - self._at > self._token_chars_max:
-            raise self._fail(f"value of more than {self._token_chars_max} characters")
-        self._at = end
-        match value:
-            case Token():
-                return value
-            case bool():
-                return _json_token(Kind.BOOL, str(value).lower())
-            case _:
-                return _json_token(Kind.STRING, value or "")  # as in Go, null is an empty string
+        )
+    except ValueError as error:
+        raise HclError(str(error)) from None
+    except RecursionError:
+        raise HclError(f"nested deeper than {DEPTH_MAX} levels") from None
+    root = _json_node(value, DEPTH_MAX)
+    assert isinstance(root, Items)
+    return root
 
 
-def _flattened(list_: Items) -> Steps[Items]:
+def _json_node(value: Any, levels: int) -> Node:
+    if not levels:
+        raise HclError(f"nested deeper than {DEPTH_MAX} levels")
+    match value:
+        case tuple():
+            items = (
+                Item((_json_token(Kind.STRING, key),), _json_node(item, levels - 1))
+                for key, item in value
+            )
+            return Items(tuple(items), "-")
+        case list():
+            return Values(tuple(_json_node(item, levels - 1) for item in value), "-")
+        case Token():
+            return Literal(value)
+        case bool():
+            return Literal(_json_token(Kind.BOOL, str(value).lower()))
+        case _:
+            return Literal(
+                _json_token(Kind.STRING, value or "")
+            )  # as in Go, null is an empty string
+
+
+def _flattened(list_: Items) -> Items:
     """Turns objects that contain only objects into items with several keys, as in HCL."""
     found: list[Item] = []
     waiting = list(list_.items)
     while waiting:
         item = waiting.pop()
-        yield
-        inner = yield from _inner_objects(item)
+        inner = _inner_objects(item)
         if inner:
             waiting += inner
         else:
             value = item.value
             if isinstance(value, Items):
-                value = yield from _flattened(value)
+                value = _flattened(value)
             found.append(Item(item.keys, value))
     return Items(tuple(reversed(found)), list_.brace)
 
 
-def _inner_objects(item: Item) -> Steps[list[Item]]:
+def _inner_objects(item: Item) -> list[Item]:
     value = item.value
     if isinstance(value, Items) and all(isinstance(inner.value, Items) for inner in value.items):
-        return (
-            yield from mapped(value.items, lambda inner: Item(item.keys + inner.keys, inner.value))
-        )
+        return [Item(item.keys + inner.keys, inner.value) for inner in value.items]
     if isinstance(value, Values) and all(isinstance(inner, Items) for inner in value.values):
-        return (yield from mapped(value.values, partial(Item, item.keys)))
+        return [Item(item.keys, inner) for inner in value.values]
     return []

@@ -9,10 +9,6 @@ import msgspec
 
 from proconsul.util.errors import WireError
 
-_ANCHOR_CHARS_MAX = 128
-TOKEN_FACTOR = 16
-"""A word or number, or the comments between two tokens, may be this many times as long as a string."""
-
 
 class HclError(WireError):
     """The text is not HCL. The error names the position."""
@@ -70,15 +66,14 @@ _PLAIN_STRING = re.compile(r'"((?:[^"\\\n$]++|\$(?!\{)){0,4096}+)"')
 _ESCAPE = re.compile(r'\\(?:[abfnrtv\\"]|[0-7]{3}|x[0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8})')
 _ESCAPED = {"a": "\a", "b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v"}
 _ANCHOR = re.compile(r"<<(-?\w++)\r?\n")
+_WORD_LINE = re.compile(r"^[ \t\r\f\v]*+(\w++)\r*+\n", re.MULTILINE)
 
 
 class Scanner:
     """Returns the tokens of a text one after the other. One of them can be put back."""
 
-    def __init__(self, text: str, string_chars_max: int) -> None:
-        """`string_chars_max` limits heredocs and strings with escapes or `${`, which are slow to read."""
-        self._text, self._string_chars_max = text, string_chars_max
-        self._token_chars_max = TOKEN_FACTOR * string_chars_max
+    def __init__(self, text: str) -> None:
+        self._text = text
         self._offset = 0
         self._line, self._line_start, self._counted = 1, 0, 0
         self._ends_read = 0
@@ -110,10 +105,7 @@ class Scanner:
 
     def _next(self) -> Token:
         text = self._text
-        gap_max = self._token_chars_max
-        if (skipped := _SKIPPED.match(text, self._offset, self._offset + gap_max)) is not None:
-            if skipped.end() - self._offset == gap_max:
-                raise self._fail(self._offset, f"{gap_max} or more characters of comments in a row")
+        if (skipped := _SKIPPED.match(text, self._offset)) is not None:
             self._offset = skipped.end()
             if self._offset == len(text) and text[-1] not in " \t\r\n/":
                 self._ends_read += 1
@@ -123,11 +115,11 @@ class Scanner:
             self._ends_read += 1
             return Token(Kind.EOF, "", "", start, at)
         at = self._at(start)
-        first, end_max = text[start], start + self._token_chars_max + 1
-        if (found := _IDENTIFIER.match(text, start, end_max)) is not None:
+        first = text[start]
+        if (found := _IDENTIFIER.match(text, start)) is not None:
             kind = Kind.BOOL if found[0] in {"true", "false"} else Kind.IDENT
             return self._made(kind, found.end(), start, at)
-        if (found := _NUMBER.match(text, start, end_max)) is not None:
+        if (found := _NUMBER.match(text, start)) is not None:
             if found[0] == "0" and text[start + 1 : start + 2] in {"x", "X"}:
                 raise self._fail(start + 2, "illegal hexadecimal number")
             is_float = first == "." or found["fraction"] or found["exponent"]
@@ -147,8 +139,6 @@ class Scanner:
         )
 
     def _made(self, kind: Kind, end: int, start: int, at: str, value: str | None = None) -> Token:
-        if end - start > self._token_chars_max:
-            raise self._fail(start, f"value of more than {self._token_chars_max} characters")
         self._offset = end
         if end == len(self._text) and kind in _OPEN_ENDED:
             self._ends_read += 1
@@ -161,8 +151,6 @@ class Scanner:
         text, offset, braces = self._text, start + 1, 0
         parts: list[str] = []
         while True:
-            if offset - start > self._string_chars_max:
-                raise self._fail(start, f"string of more than {self._string_chars_max} characters")
             char = text[offset : offset + 1]
             if not char or (char == "\n" and not braces):
                 raise self._fail(offset, "literal not terminated")
@@ -187,20 +175,15 @@ class Scanner:
         text = self._text
         if not text.startswith("<<", start):
             raise self._fail(start + 1, "heredoc expected second '<', didn't see it")
-        anchor = _ANCHOR.match(text, start, start + self._token_chars_max)
+        anchor = _ANCHOR.match(text, start)
         if anchor is None:
             raise self._fail(start + 2, "invalid characters in heredoc anchor")
         name = anchor[1].removeprefix("-")
         if not name:
             raise self._fail(start + 2, "zero-length heredoc anchor")
-        if len(name) > _ANCHOR_CHARS_MAX:
-            raise self._fail(
-                start + 2, f"heredoc anchor of more than {_ANCHOR_CHARS_MAX} characters"
-            )
-        end = re.compile(rf"^[ \t\r\f\v]*+{re.escape(name)}\r*$\n", re.MULTILINE)
-        found = end.search(text, anchor.end(), limit := start + self._string_chars_max)
-        if found is None and limit < len(text):
-            raise self._fail(start, f"heredoc of more than {self._string_chars_max} characters")
+        found = next(
+            (line for line in _WORD_LINE.finditer(text, anchor.end()) if line[1] == name), None
+        )
         if found is None:
             raise self._fail(len(text), "heredoc not terminated")
         body = text[anchor.end() : found.start()]

@@ -54,7 +54,7 @@ NUMBERS = [
     ("At most ten log lines in ten seconds", "util.throttle:PERIOD_S", 10),
     ("JSON bodies are at most 1 MiB", "interfaces.http.api:BODY_BYTES_MAX", MIB),
     ("1 MiB and 50,000 values", "domain.golang.parse:VALUES_MAX", 50_000),
-    ("From 64 KiB on they are decoded", "interfaces.http.api:VETTED_BYTES_MIN", 64 * KIB),
+    ("From 64 KiB on they are decoded", "interfaces.http.api:UNPRIVILEGED_BYTES_MAX", 64 * KIB),
     ("have 1,024 items at most", "domain.bounds:ITEMS_MAX", 1024),
     ("proxy have 4,096 values", "domain.bounds:SETTINGS_MAX", 4096),
     (

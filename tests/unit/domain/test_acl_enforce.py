@@ -10,7 +10,6 @@ from proconsul.domain.acl.identities import node_policy, service_policy, valid_i
 from proconsul.domain.acl.rules import parse_rules
 from proconsul.domain.acl.types import MANAGEMENT_RULES, ACLNodeIdentity, ACLServiceIdentity
 from proconsul.domain.errors import DomainError
-from proconsul.util.steps import run_to_completion
 
 ALL = [
     (resource, access)
@@ -63,5 +62,5 @@ def test_a_node_identity_registers_its_node_where_it_is() -> None:
     assert _allowed(
         policy.rules, ("node", "n", "write"), ("service", "s", "read"), ("node", "n2", "read")
     ) == [True, True, False]
-    assert run_to_completion(valid_in([policy], "dc1")) == [policy]
-    assert run_to_completion(valid_in([policy], "dc2")) == []
+    assert valid_in([policy], "dc1") == [policy]
+    assert valid_in([policy], "dc2") == []

@@ -10,10 +10,9 @@ from proconsul.domain.acl.rules import (
     Rule,
     RulesError,
     Syntax,
-    merged_in_steps,
+    merge_rules,
     parse_rules,
 )
-from proconsul.util.steps import run_to_completion
 
 ONE_OF_EACH = """
 acl = "write"
@@ -64,7 +63,7 @@ def test_the_legacy_syntax_knows_prefixes_only() -> None:
 def test_a_rule_written_twice_denies_if_one_of_both_does() -> None:
     """A library that keeps the last of both would let in whom Consul keeps out."""
     rules = parse_rules('key "a" { policy = "deny" } key "a" { policy = "write" }')
-    assert run_to_completion(merged_in_steps([rules])).exact[Resource.KEY] == (Rule("a", "deny"),)
+    assert merge_rules([rules]).exact[Resource.KEY] == (Rule("a", "deny"),)
 
 
 @pytest.mark.parametrize(
@@ -83,7 +82,7 @@ def test_deny_before_write_before_list_before_read(one: str, other: str, stands:
         for policy in (one, other)
     ]
     for order in (rules, rules[::-1]):
-        merged = run_to_completion(merged_in_steps(order))
+        merged = merge_rules(order)
         assert merged.exact[Resource.KEY] == (Rule("a", stands),)
         assert merged.acl == stands
 
@@ -91,9 +90,7 @@ def test_deny_before_write_before_list_before_read(one: str, other: str, stands:
 def test_policy_and_intentions_of_a_service_are_merged_apart() -> None:
     one = parse_rules('service "a" { policy = "read" intentions = "write" }')
     other = parse_rules('service "a" { policy = "write" intentions = "read" }')
-    assert run_to_completion(merged_in_steps([one, other])).exact[Resource.SERVICE] == (
-        Rule("a", "write", "write"),
-    )
+    assert merge_rules([one, other]).exact[Resource.SERVICE] == (Rule("a", "write", "write"),)
 
 
 @pytest.mark.parametrize(
@@ -146,10 +143,8 @@ def test_text_and_nesting_are_bounded() -> None:
 def test_merging_leaves_the_merged_as_they_are() -> None:
     """Consul's cache keeps what one token's merge wrote into a rule, for all tokens."""
     one, other = (parse_rules(f'service "a" {{ policy = "{p}" }}') for p in ("read", "deny"))
-    assert run_to_completion(merged_in_steps([one, other])).exact[Resource.SERVICE] == (
-        Rule("a", "deny"),
-    )
-    assert run_to_completion(merged_in_steps([one])).exact[Resource.SERVICE] == (Rule("a", "read"),)
+    assert merge_rules([one, other]).exact[Resource.SERVICE] == (Rule("a", "deny"),)
+    assert merge_rules([one]).exact[Resource.SERVICE] == (Rule("a", "read"),)
 
 
 def test_json_that_is_none_is_said_so_in_pythons_words() -> None:

@@ -5,9 +5,8 @@ from __future__ import annotations
 import pytest
 
 from proconsul.domain.acl.legacy import legacy_policy
-from proconsul.domain.acl.rules import RulesError, Syntax, merged_in_steps, parse_rules
+from proconsul.domain.acl.rules import RulesError, Syntax, merge_rules, parse_rules
 from proconsul.domain.acl.translate import translate_legacy_rules
-from proconsul.util.steps import run_to_completion
 
 LEGACY = """
 # comments are lost
@@ -49,16 +48,9 @@ def test_what_old_agents_are_sent() -> None:
     rules = parse_rules(
         'key "a" { policy = "read" } key_prefix "b" { policy = "write" } acl = "read"'
     )
-    policy = run_to_completion(
-        legacy_policy([("p", 3)], run_to_completion(merged_in_steps([rules])))
-    )
+    policy = legacy_policy([("p", 3)], merge_rules([rules]))
     assert policy["Keys"] == [
         {"Prefix": "a", "Policy": "read"}, {"Prefix": "b", "Policy": "write"},
     ]  # fmt: skip
     assert (policy["KeyPrefixes"], policy["Services"], policy["ACL"]) == (None, None, "read")
-    assert (
-        policy["ID"]
-        != run_to_completion(
-            legacy_policy([("p", 4)], run_to_completion(merged_in_steps([rules])))
-        )["ID"]
-    )
+    assert policy["ID"] != legacy_policy([("p", 4)], merge_rules([rules]))["ID"]

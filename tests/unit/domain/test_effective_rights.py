@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from proconsul.domain.acl.effective import effective_rights
+from proconsul.domain.acl.effective import effective_permissions
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest
 from proconsul.domain.acl.types import ACLPolicy
-from proconsul.util.steps import run_to_completion
 
 POLICIES = [
     ACLPolicy(name="app", rules='key_prefix "a" { policy = "write" }\noperator = "write"'),
@@ -34,6 +33,6 @@ def test_the_most_specific_rule_decides(
     tried: str, allow: bool, policies: list[str] | None
 ) -> None:
     request = ACLAuthorizationRequest(*tried.split(":"))
-    _, trial = run_to_completion(effective_rights(POLICIES, request, default_allow=False))
+    _, trial = effective_permissions(POLICIES, request, default_allow=False)
     assert trial is not None
     assert (trial.allow, trial.rule and trial.rule.policies) == (allow, policies)

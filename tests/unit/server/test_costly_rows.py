@@ -23,7 +23,6 @@ from proconsul.server.catalog import endpoints
 from proconsul.server.query_cache import QueryCache
 from proconsul.server.reads import RequestError
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import run_to_completion
 
 WEB = c.NodeService(id="web", service="web")
 LONG = "x" * 3000
@@ -40,7 +39,7 @@ LONG = "x" * 3000
 )
 def test_servers_and_agents_refuse_the_same_services(fields: dict[str, Any], text: str) -> None:
     service = replace(WEB, **fields)
-    assert text in (run_to_completion(service_problem(ServiceDefinition(service))) or "")
+    assert text in (service_problem(ServiceDefinition(service)) or "")
     with pytest.raises(RequestError, match=text):
         ServerInMemory().call(methods.CATALOG_REGISTER, registration(service=service))
 

@@ -266,4 +266,4 @@ def test_fields_that_an_endpoint_does_not_use_are_checked_too(
 ) -> None:
     request = run_to_completion(limits.decode_steps(encode(body), method.request))
     with pytest.raises(WireError, match=path):
-        run_to_completion(check_loose_fields(request))
+        check_loose_fields(request)

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.catalog import CONNECT_PROXY, NodeService
 from proconsul.domain.definitions import CheckType, DefinitionError, ServiceDefinition, multierror
-from proconsul.domain.golang.decode import definition_steps
+from proconsul.domain.golang.decode import decode_service_definition
 from proconsul.domain.validate import check_service, check_service_meta
 from proconsul.util.address import host_port
 from proconsul.util.steps import run_to_completion
@@ -40,7 +40,7 @@ def expanded(
     if nested is None:
         return [definition]
     own = replace(service, connect=replace(service.connect, sidecar_service=None))
-    given = run_to_completion(definition_steps(nested))
+    given = run_to_completion(decode_service_definition(nested))
     if given.service.meta and (wrong := check_service_meta(given.service.kind, given.service.meta)):
         raise DefinitionError(wrong)
     sidecar = _sidecar(service, given.service)

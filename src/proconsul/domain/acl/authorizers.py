@@ -20,10 +20,12 @@ from proconsul.domain.acl.rules import (
     Resource,
     Rule,
     Rules,
-    merged_in_steps,
+    merge_rules,
 )
 from proconsul.domain.errors import PermissionDeniedError
-from proconsul.util.steps import Steps, run_to_completion
+
+UNPRIVILEGED_BYTES_MAX = 64 * 1024
+"""Larger requests are decoded only after `require_for_large_request`."""
 
 
 def _intentions(rules: Iterable[Rule]) -> Iterable[Rule]:
@@ -59,30 +61,20 @@ class PolicyAuthorizer:
 
     def __init__(self, rules: PolicyRules, *, default_allow: bool) -> None:
         self._default = default_allow
-        self._acl = self._keyring = self._operator = self._mesh = self._peering = NO_RULE
-        self._agents, self._events, self._keys, self._nodes = Names(), Names(), Names(), Names()
-        self._queries, self._services, self._sessions = Names(), Names(), Names()
-        self._intentions = Names()
-        if rules is not NO_RULES:
-            run_to_completion(self.fill(rules))
-
-    def fill(self, rules: PolicyRules) -> Steps[None]:
-        """Gives merged rules to a new authorizer that has none, in steps."""
         self._acl, self._keyring = level_of(rules.acl), level_of(rules.keyring)
         self._operator = level_of(rules.operator)
         self._mesh, self._peering = level_of(rules.mesh), level_of(rules.peering)
-        for resource, names in (
-            (Resource.AGENT, self._agents), (Resource.EVENT, self._events), (Resource.KEY, self._keys),
-            (Resource.NODE, self._nodes), (Resource.QUERY, self._queries),
-            (Resource.SERVICE, self._services), (Resource.SESSION, self._sessions),
-        ):  # fmt: skip
-            yield from names.fill(rules.exact.get(resource, ()), rules.prefix.get(resource, ()))
-        yield from self._intentions.fill(
+        names = {
+            kind: Names(rules.exact.get(kind, ()), rules.prefix.get(kind, ())) for kind in Resource
+        }
+        self._agents, self._events = names[Resource.AGENT], names[Resource.EVENT]
+        self._keys, self._nodes = names[Resource.KEY], names[Resource.NODE]
+        self._queries, self._services = names[Resource.QUERY], names[Resource.SERVICE]
+        self._sessions = names[Resource.SESSION]
+        self._intentions = Names(
             _intentions(rules.exact.get(Resource.SERVICE, ())),
             _intentions(rules.prefix.get(Resource.SERVICE, ())),
         )
-        yield from self._keys.find_readable()
-        yield from self._keys.find_unwritable()
 
     def is_unrestricted(self) -> bool:
         return False
@@ -227,27 +219,18 @@ class PolicyAuthorizer:
         return any(names.any_allow(MAY_WRITE) == MAY_WRITE for names in named)
 
 
-def require_for_large_request(rights: Authorizer) -> None:
+def require_for_large_request(permissions: Authorizer) -> None:
     """Raises `PermissionDeniedError` unless the token may write something or read ACLs.
 
     Only such tokens need large requests.
     """
-    if not rights.writes_anything() and not rights.acl_read():
+    if not permissions.writes_anything() and not permissions.acl_read():
         raise PermissionDeniedError
 
 
 def authorizer(policies: Iterable[PolicyRules], *, default_allow: bool) -> PolicyAuthorizer:
     """Creates the authorizer of a token with these policies."""
-    return run_to_completion(authorizer_in_steps(policies, default_allow=default_allow))
-
-
-def authorizer_in_steps(
-    policies: Iterable[PolicyRules], *, default_allow: bool
-) -> Steps[PolicyAuthorizer]:
-    """Creates the authorizer of a token with these policies, in steps."""
-    made = PolicyAuthorizer(NO_RULES, default_allow=default_allow)
-    yield from made.fill((yield from merged_in_steps(policies)))
-    return made
+    return PolicyAuthorizer(merge_rules(policies), default_allow=default_allow)
 
 
 def agent_master(node: str) -> PolicyAuthorizer:

@@ -18,7 +18,6 @@ from proconsul.domain.acl.types import (
     ACLServiceIdentity,
     ACLToken,
 )
-from proconsul.util.steps import Steps, chosen_by_cost, mapped, ordered
 
 _LEGACY = 1
 """`ACLPolicy.syntax` before Consul 1.4."""
@@ -80,39 +79,26 @@ def has_links(token: ACLToken) -> bool:
     return bool(token.policies or token.roles or token.service_identities or token.node_identities)
 
 
-def link_count(owner: ACLToken | ACLRole) -> int:
-    """Returns how many policies, roles and identities a token or role names itself."""
-    roles = owner.roles if isinstance(owner, ACLToken) else None
-    lists = (owner.policies, roles, owner.service_identities, owner.node_identities)
-    return sum(len(links) for links in lists if links)
-
-
-def linked_policies(token: ACLToken, roles: Iterable[ACLRole]) -> Steps[list[str]]:
+def linked_policies(token: ACLToken, roles: Iterable[ACLRole]) -> list[str]:
     """Returns the IDs of the policies of the token and of its roles, sorted and without duplicates."""
     ids = {link.id for link in token.policies or ()}
     for role in roles:
         ids.update([link.id for link in role.policies or ()])
-        yield
-    return (yield from ordered(list(ids)))
+    return sorted(ids)
 
 
 def valid_policies(
     token: ACLToken, roles: Iterable[ACLRole], linked: Iterable[ACLPolicy], datacenter: str
-) -> Steps[list[ACLPolicy]]:
+) -> list[ACLPolicy]:
     """Returns the `linked` policies and those for all identities, as far as they are valid here."""
     policies = list(linked)
     owners: list[ACLToken | ACLRole] = [token, *roles]
     for owner in owners:
-        policies += yield from mapped(owner.service_identities or (), service_policy)
-        policies += yield from mapped(owner.node_identities or (), node_policy)
-        yield
-    return (yield from valid_in(policies, datacenter))
+        policies += map(service_policy, owner.service_identities or ())
+        policies += map(node_policy, owner.node_identities or ())
+    return valid_in(policies, datacenter)
 
 
-def valid_in(policies: Iterable[ACLPolicy], datacenter: str) -> Steps[list[ACLPolicy]]:
+def valid_in(policies: Iterable[ACLPolicy], datacenter: str) -> list[ACLPolicy]:
     """Returns the policies that are valid in this datacenter."""
-    return chosen_by_cost(
-        policies,
-        lambda policy: not policy.datacenters or datacenter in policy.datacenters,
-        lambda policy: len(policy.datacenters or ()),
-    )
+    return [row for row in policies if not row.datacenters or datacenter in row.datacenters]

@@ -8,13 +8,11 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable
-from functools import partial
 from typing import Any
 
 from proconsul.domain.acl.rules import PolicyRules, Resource, Rule
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.base import GoStruct, Uint64
-from proconsul.util.steps import Steps, mapped
 
 _FIELDS = {
     Resource.AGENT: ("Agents", "AgentPrefixes"),
@@ -72,9 +70,7 @@ class ACLBootstrap(GoStruct, frozen=True, gc=False):
     modify_index: Uint64 = 0
 
 
-def legacy_policy(
-    versions: Iterable[tuple[str, int]], merged: PolicyRules
-) -> Steps[dict[str, Any]]:
+def legacy_policy(versions: Iterable[tuple[str, int]], merged: PolicyRules) -> dict[str, Any]:
     """Returns Go's `acl.Policy` as a map.
 
     `versions` has the IDs and modify indexes of the merged policies.
@@ -91,7 +87,7 @@ def legacy_policy(
     }
     for resource, (together, prefixes) in _FIELDS.items():
         rules = (*merged.exact.get(resource, ()), *merged.prefix.get(resource, ()))
-        policy[together] = (yield from mapped(rules, partial(_rule, resource))) or None
+        policy[together] = [_rule(resource, rule) for rule in rules] or None
         policy[prefixes] = None
     return policy
 

@@ -8,11 +8,11 @@ from __future__ import annotations
 import sys
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
-from itertools import chain, islice
+from itertools import chain
+from operator import itemgetter
 
 from proconsul.domain.acl.authorizer import Scope
 from proconsul.domain.acl.rules import DENY, LIST, READ, WRITE, Rule
-from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen, ordered
 
 _LEVELS = {DENY: 1, READ: 2, LIST: 3, WRITE: 4}
 MAY_READ, MAY_LIST, MAY_WRITE = 2, 3, 4
@@ -32,35 +32,22 @@ class Names:
         "_exact", "_highest", "_levels", "_lowest", "_prefix", "_readable", "_starts", "_unwritable",
     )  # fmt: skip
 
-    def __init__(self) -> None:
-        self._exact: dict[str, int] = {}
-        self._prefix: dict[str, int] = {}
-        self._starts: list[str] = []
+    def __init__(self, exact: Iterable[Rule], prefix: Iterable[Rule]) -> None:
+        """Each name must have at most one exact rule and one prefix rule."""
+        self._exact = {rule.name: level_of(rule.policy) for rule in exact}
+        self._prefix = {rule.name: level_of(rule.policy) for rule in prefix}
+        rules = sorted([*self._prefix.items(), *self._exact.items()], key=itemgetter(0))
+        ranges = list(self._ranges(sorted(self._prefix)))
+        self._starts = [start for start, _ in ranges]
         """The sorted names at which the longest matching prefix changes."""
-        self._levels = [NO_RULE]
+        self._levels = [NO_RULE, *(level for _, level in ranges)]
         """`_levels[n]` applies below `_starts[n]`, and `_levels[n + 1]` from there on."""
-        self._lowest, self._highest = MAY_WRITE, NO_RULE
-        self._readable: list[tuple[Scope, int]] = []
+        self._lowest = min((level for _, level in rules), default=MAY_WRITE)
+        self._highest = max((level for _, level in rules), default=NO_RULE)
+        self._readable = list(self._nest_scopes(name for name, level in rules if level >= MAY_READ))
         """The rules that allow reading, by name, with the length of the longest prefix above each, or -1."""
-        self._unwritable: list[str] = []
+        self._unwritable = [name for name, level in rules if level != MAY_WRITE]
         """The sorted names of the rules that do not allow writing."""
-
-    def fill(self, exact: Iterable[Rule], prefix: Iterable[Rule]) -> Steps[None]:
-        """Stores the rules. Each name must have at most one exact rule and one prefix rule."""
-        for levels, left in ((self._exact, iter(exact)), (self._prefix, iter(prefix))):
-            while batch := {
-                rule.name: level_of(rule.policy) for rule in islice(left, ROWS_PER_STEP)
-            }:
-                levels.update(batch)
-                self._lowest = min(self._lowest, *batch.values())
-                self._highest = max(self._highest, *batch.values())
-                yield
-        ranges = self._ranges((yield from ordered(list(self._prefix))))
-        for count, (start, level) in enumerate(ranges, start=1):
-            self._starts.append(start)
-            self._levels.append(level)
-            if count % ROWS_PER_STEP == 0:
-                yield
 
     def _ranges(self, prefixes: list[str]) -> Iterator[tuple[str, int]]:
         """Yields the first name and the level of each range of names that have the same longest prefix.
@@ -79,27 +66,17 @@ class Names:
                 covering.append(prefix)
                 yield prefix, self._prefix[prefix]
 
-    def find_readable(self) -> Steps[None]:
-        """Sorts the rules that allow reading, so that `scopes` need not do it for each request."""
-        names = yield from chosen(self._prefix, lambda name: self._prefix[name] >= MAY_READ)
-        names += yield from chosen(self._exact, lambda name: self._exact[name] >= MAY_READ)
+    def _nest_scopes(self, names: Iterable[str]) -> Iterator[tuple[Scope, int]]:
+        """Yields the items of `_readable` for the sorted names of the rules that allow reading."""
         covering: list[str] = []
-        for count, name in enumerate((yield from ordered(names)), start=1):
+        for name in names:
             while covering and not name.startswith(covering[-1]):
                 covering.pop()
             # A name with both kinds of rules occurs twice. The first one is the prefix rule.
             is_prefix = self._prefix.get(name, NO_RULE) >= MAY_READ and covering[-1:] != [name]
-            self._readable.append((Scope(name, is_prefix), len(covering[-1]) if covering else -1))
+            yield Scope(name, is_prefix), len(covering[-1]) if covering else -1
             if is_prefix:
                 covering.append(name)
-            if count % ROWS_PER_STEP == 0:
-                yield
-
-    def find_unwritable(self) -> Steps[None]:
-        """Sorts the rules that do not allow writing, for `has_unwritable_below`."""
-        names = yield from chosen(self._prefix, lambda name: self._prefix[name] != MAY_WRITE)
-        names += yield from chosen(self._exact, lambda name: self._exact[name] != MAY_WRITE)
-        self._unwritable = yield from ordered(names)
 
     def __call__(self, name: str) -> int:
         level = self._exact.get(name)

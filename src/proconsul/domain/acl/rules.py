@@ -1,8 +1,8 @@
 """Parses the rules in ACL policies (acl/policy.go).
 
-`rules_in_steps` accepts the same texts as Consul's `NewPolicyFromSource`, with its errors. As there, unknown
+`parse_rules` accepts the same texts as Consul's `NewPolicyFromSource`, with its errors. As there, unknown
 keys have no effect, but `PolicyRules.warning` names them. If a rule is written twice, both are kept, and
-`merge` decides between them.
+`merge_rules` decides between them.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ from msgspec.structs import replace
 from proconsul.domain.acl.types import MANAGEMENT_RULES
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import ROWS_PER_STEP, Steps, run_to_completion
 
 DENY, READ, LIST, WRITE = "deny", "read", "list", "write"
 _LEVELS = frozenset({DENY, READ, LIST, WRITE})
@@ -114,19 +113,14 @@ NO_RULES = PolicyRules()
 
 
 def parse_rules(text: str, syntax: Syntax = Syntax.CURRENT) -> PolicyRules:
-    """Parses and checks rules. Raises `RulesError`."""
-    return run_to_completion(rules_in_steps(text, syntax))
-
-
-def rules_in_steps(text: str, syntax: Syntax = Syntax.CURRENT) -> Steps[PolicyRules]:
-    """Parses and checks rules in steps, since a megabyte takes a second or more. Raises `RulesError`."""
+    """Parses and checks rules. A megabyte takes a second or more. Raises `RulesError`."""
     if not text:
         return NO_RULES
     # Imported here, because servers without ACLs never need HCL
     from proconsul.domain.acl.rules_text import read_rules
 
-    rules = yield from read_rules(text, syntax)
-    yield from _validate(rules, syntax)
+    rules = read_rules(text, syntax)
+    _validate(rules, syntax)
     if text == MANAGEMENT_RULES:  # the text is that of Consul 1.8, which lacks these two rules
         return replace(rules, mesh=WRITE, peering=WRITE)
     return rules
@@ -138,18 +132,14 @@ def is_level(policy: str, *, or_list: bool = False) -> bool:
     return level in _LEVELS and (or_list or level != LIST)
 
 
-def _validate(rules: PolicyRules, syntax: Syntax) -> Steps[None]:
+def _validate(rules: PolicyRules, syntax: Syntax) -> None:
     if rules.acl and not is_level(rules.acl):
         raise RulesError(f"Invalid acl policy: {go_quote(rules.acl)}")
-    count = 0
     for resource in Resource:
         for suffix, found in (("", rules.exact), ("_prefix", rules.prefix)):
             # The legacy syntax has only one keyword, which means prefixes.
             noun = resource.key + ("" if syntax is Syntax.LEGACY else suffix)
             for rule in found.get(resource, ()):
-                count += 1
-                if count % ROWS_PER_STEP == 0:
-                    yield
                 if not is_level(rule.policy, or_list=resource is Resource.KEY):
                     raise RulesError(f"Invalid {noun} policy: {rule.shown(resource)}")
                 if rule.intentions and not is_level(rule.intentions):
@@ -167,8 +157,8 @@ def takes_precedence(policy: str, other: str) -> bool:
     return _PRECEDENCE.get(policy.lower(), 0) > _PRECEDENCE.get(other.lower(), 0)
 
 
-def merged_in_steps(policies: Iterable[PolicyRules]) -> Steps[PolicyRules]:
-    """Merges the policies of a token in steps (acl/policy_merger.go)."""
+def merge_rules(policies: Iterable[PolicyRules]) -> PolicyRules:
+    """Merges the policies of a token (acl/policy_merger.go)."""
     levels = dict.fromkeys(NAMELESS, "")
     exact: dict[Resource, dict[str, Rule]] = {resource: {} for resource in Resource}
     prefix: dict[Resource, dict[str, Rule]] = {resource: {} for resource in Resource}
@@ -178,10 +168,7 @@ def merged_in_steps(policies: Iterable[PolicyRules]) -> Steps[PolicyRules]:
                 levels[noun] = level
         for merged, given in ((exact, policy.exact), (prefix, policy.prefix)):
             for resource, rules in given.items():
-                for start in range(0, len(rules), ROWS_PER_STEP):
-                    _merge_rules(merged[resource], rules[start : start + ROWS_PER_STEP])
-                    yield
-        yield
+                _merge_into(merged[resource], rules)
     return PolicyRules(
         exact={resource: tuple(rules.values()) for resource, rules in exact.items()},
         prefix={resource: tuple(rules.values()) for resource, rules in prefix.items()},
@@ -190,7 +177,7 @@ def merged_in_steps(policies: Iterable[PolicyRules]) -> Steps[PolicyRules]:
     )
 
 
-def _merge_rules(merged: dict[str, Rule], rules: Iterable[Rule]) -> None:
+def _merge_into(merged: dict[str, Rule], rules: Iterable[Rule]) -> None:
     for rule in rules:
         known = merged.setdefault(rule.name, rule)
         if known is rule:

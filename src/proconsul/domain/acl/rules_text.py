@@ -15,8 +15,7 @@ from proconsul.domain.acl.rules import (
     RulesError,
     Syntax,
 )
-from proconsul.util.steps import ROWS_PER_STEP, Steps, emptied, mapped
-from proconsul.wire.hcl import HclError, Item, Items, Kind, Literal, Node, Values, parse_in_steps
+from proconsul.wire.hcl import HclError, Item, Items, Kind, Literal, Node, Values, parse
 
 _UNKNOWN_KEYS_MAX, _KEY_CHARS_MAX = 8, 64
 _LEGACY_KEYS = frozenset({"keyring", "operator", *(resource.key for resource in Resource)})
@@ -27,24 +26,19 @@ _KEYS = {
 }
 
 
-def read_rules(text: str, syntax: Syntax) -> Steps[PolicyRules]:
+def read_rules(text: str, syntax: Syntax) -> PolicyRules:
     """Returns the rules as they are written, without checking them. Raises `RulesError`."""
     try:
-        root = yield from parse_in_steps(text)
-        rules = yield from _decoded(root, syntax)
+        return _decoded(parse(text), syntax)
     except HclError as error:
         raise RulesError(f"Failed to parse ACL rules: {error}") from None
-    items = list(root.items)
-    del root
-    yield from emptied(items)
-    return rules
 
 
-def _decoded(root: Items, syntax: Syntax) -> Steps[PolicyRules]:
+def _decoded(root: Items, syntax: Syntax) -> PolicyRules:
     exact: Rules = {}
     prefix: Rules = {}
     acl = mesh = peering = ""
-    fields = yield from _by_field(root)
+    fields = _by_field(root)
     unknown = list(islice((key for key in fields if key not in _KEYS[syntax]), _UNKNOWN_KEYS_MAX))
     if syntax is Syntax.CURRENT:
         _text(fields["id"], "id", "root.id")
@@ -57,26 +51,22 @@ def _decoded(root: Items, syntax: Syntax) -> Steps[PolicyRules]:
             _text(fields[key], key, f"root.{key}") for key in ("acl", "mesh", "peering")
         )
     for resource in Resource:
-        named = yield from _rules(fields, resource.key, resource, unknown)
+        named = _rules(fields, resource.key, resource, unknown)
         if syntax is Syntax.LEGACY:
             exact[resource], prefix[resource] = (), named
         else:
             exact[resource] = named
-            prefix[resource] = yield from _rules(
-                fields, f"{resource.key}_prefix", resource, unknown
-            )
+            prefix[resource] = _rules(fields, f"{resource.key}_prefix", resource, unknown)
     keyring = _text(fields["keyring"], "keyring", "root.keyring")
     operator = _text(fields["operator"], "operator", "root.operator")
     shown = tuple(dict.fromkeys(key[:_KEY_CHARS_MAX] for key in unknown[:_UNKNOWN_KEYS_MAX]))
     return PolicyRules(acl, keyring, operator, exact, prefix, mesh, peering, shown)
 
 
-def _by_field(root: Items) -> Steps[defaultdict[str, Items]]:
+def _by_field(root: Items) -> defaultdict[str, Items]:
     """Groups the items by field, so that long policies need not be searched for every field."""
     found = defaultdict[str, list[Item]](list)
-    for at, item in enumerate(root.items):
-        if not at % ROWS_PER_STEP:
-            yield
+    for item in root.items:
         if item.keys:
             found[item.keys[0].value.casefold()].append(item)
     none = Items((), root.brace)
@@ -119,34 +109,25 @@ def _text(items: Items, name: str, path: str) -> str:
 
 def _rules(
     fields: Mapping[str, Items], key: str, resource: Resource, unknown: list[str]
-) -> Steps[tuple[Rule, ...]]:
+) -> tuple[Rule, ...]:
     """Returns the rules under `key`, and adds the unknown keys within them to `unknown`."""
     path = f"root.{key}"
-    nested, values = list[Item](), list[Node]()
-    items = iter(fields[key].items)
-    while batch := tuple(islice(items, ROWS_PER_STEP)):
-        yield
-        more_nested, more_values = _matching(Items(batch, fields[key].brace), key)
-        nested += more_nested
-        values += more_values
-    rules = yield from _numbered(nested, path, resource, unknown)
-    yield from emptied(nested)
+    nested, values = _matching(fields[key], key)
+    rules = _numbered(nested, path, resource, unknown)
     for value in values:
         if isinstance(value, Literal):
             raise HclError(f"At {value.token.at}: unknown slice type: *ast.LiteralType")
         if isinstance(value, Values):
             _refuse_list(value, path, resource)
             continue
-        rules += yield from _numbered(value.items, path, resource, unknown)
+        rules += _numbered(value.items, path, resource, unknown)
     return tuple(rules)
 
 
 def _numbered(
     items: Iterable[Item], path: str, resource: Resource, unknown: list[str]
-) -> Steps[list[Rule]]:
-    return mapped(
-        enumerate(items), lambda item: _rule(item[1], f"{path}[{item[0]}]", resource, unknown)
-    )
+) -> list[Rule]:
+    return [_rule(item, f"{path}[{at}]", resource, unknown) for at, item in enumerate(items)]
 
 
 def _refuse_list(value: Values, path: str, resource: Resource) -> None:

@@ -10,8 +10,7 @@ from collections.abc import Sequence
 from itertools import groupby
 
 from proconsul.domain.acl.rules import RulesError
-from proconsul.util.steps import Steps, emptied, mapped, run_to_completion
-from proconsul.wire.hcl import HclError, Item, Items, Literal, Node, Token, Values, parse_in_steps
+from proconsul.wire.hcl import HclError, Item, Items, Literal, Node, Token, Values, parse
 
 _RENAMED = {
     name: f"{name}_prefix"
@@ -24,30 +23,21 @@ _WIDTH_MAX = 32
 
 def translate_legacy_rules(text: str) -> str:
     """Returns the rules in the current syntax. Raises `RulesError`."""
-    return run_to_completion(translation_steps(text))
-
-
-def translation_steps(text: str) -> Steps[str]:
-    """Does the same as `translate_legacy_rules`, in steps."""
     try:
-        items = list((yield from parse_in_steps(text)).items)
+        return "\n\n".join(_each(parse(text).items, ""))
     except HclError as error:
         raise RulesError(f"Failed to parse rules: {error}") from None
-    translated = yield from _each(items, "")
-    yield from emptied(items)
-    return "\n\n".join(translated)
 
 
-def _each(items: Sequence[Item], indent: str, width: int = 0) -> Steps[list[str]]:
+def _each(items: Sequence[Item], indent: str, width: int = 0) -> list[str]:
     """Returns the text of each item. Its keys are padded to `width`."""
     texts = []
     for item in items:
-        further = yield from mapped(item.keys[1:], lambda key: key.text)
+        further = [key.text for key in item.keys[1:]]
         keys = " ".join((_first(item.keys[0]), *further))
         assigned = "" if isinstance(item.value, Items) else "= "
-        value = yield from _value(item.value, indent)
+        value = _value(item.value, indent)
         texts.append(f"{indent}{keys.ljust(width)} {assigned}{value}")
-        yield
     return texts
 
 
@@ -56,30 +46,25 @@ def _first(key: Token) -> str:
     return _RENAMED.get(name, "policy" if name == "policy" else key.text)
 
 
-def _value(node: Node, indent: str) -> Steps[str]:
+def _value(node: Node, indent: str) -> str:
     if isinstance(node, Literal):
         return node.token.text
     if not isinstance(node, Values):
-        return (yield from _object(node, indent))
-    texts = []
-    for value in node.values:
-        text = yield from _value(value, indent)
-        texts.append(text)
-        yield
-    return "[" + ", ".join(texts) + "]"
+        return _object(node, indent)
+    return "[" + ", ".join(_value(value, indent) for value in node.values) + "]"
 
 
-def _object(node: Items, indent: str) -> Steps[str]:
+def _object(node: Items, indent: str) -> str:
     """Returns the text of an object. The `=` of successive assignments are in the same column."""
     if not node.items:
         return "{}"
     inner = indent + _INDENT
     parts = []
     for is_block, group in groupby(node.items, lambda item: isinstance(item.value, Items)):
-        items = yield from mapped(group, lambda item: item)
+        items = list(group)
         if is_block:
-            parts += yield from _each(items, inner)
+            parts += _each(items, inner)
             continue
-        widths = yield from mapped(items, lambda item: len(_first(item.keys[0])))
-        parts.append("\n".join((yield from _each(items, inner, min(max(widths), _WIDTH_MAX)))))
+        widths = [len(_first(item.keys[0])) for item in items]
+        parts.append("\n".join(_each(items, inner, min(max(widths), _WIDTH_MAX))))
     return "{\n" + "\n\n".join(parts) + f"\n{indent}}}"

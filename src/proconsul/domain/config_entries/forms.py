@@ -11,10 +11,9 @@ from proconsul.domain.catalog import ExposePath
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.definitions import multierror
 from proconsul.domain.golang.json import free_form, number
-from proconsul.domain.golang.weak_decode import kind_name, weak_steps
+from proconsul.domain.golang.weak_decode import kind_name, weak_decode
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import format_duration_ns
-from proconsul.util.steps import Steps, run_to_completion
 
 _ALWAYS: dict[type, frozenset[str]] = {
     c.ServiceConfigEntry: frozenset({"protocol"}),
@@ -53,11 +52,6 @@ def from_map(raw: Any) -> c.ConfigEntry:
 
     Raises `ConfigEntryError` or `WeakDecodeError`.
     """
-    return run_to_completion(entry_steps(raw))
-
-
-def entry_steps(raw: Any) -> Steps[c.ConfigEntry]:
-    """Does the same as `from_map`, in steps."""
     if raw is not None and not isinstance(raw, dict):
         raise ConfigEntryError(f"'' expected a map, got '{kind_name(raw)}'")
     raw = raw or {}
@@ -66,7 +60,7 @@ def entry_steps(raw: Any) -> Steps[c.ConfigEntry]:
     kind = raw["Kind"] if "Kind" in raw else raw["kind"]
     if not isinstance(kind, str):
         raise ConfigEntryError("Kind value in payload is not a string")
-    entry, unused = yield from weak_steps(raw, type(make(kind, "")))
+    entry, unused = weak_decode(raw, type(make(kind, "")))
     problems = [
         f'invalid config key "{key}"'
         + (

@@ -38,12 +38,11 @@ from proconsul.domain.definitions import (
 )
 from proconsul.domain.golang.parse import (
     GoDecodeError,
-    float_steps,
     is_unset,
-    json_steps,
+    parse_json,
+    with_floats,
 )
 from proconsul.util.goduration import parse_duration_ns
-from proconsul.util.steps import ROWS_PER_STEP, Steps, mapped, run_to_completion
 
 T = TypeVar("T")
 _Field = tuple[str, Any, str, type | None]
@@ -69,8 +68,6 @@ _OWN_DECODER = frozenset(
      DeregisterRequest, ExposePath, HealthCheckDefinition, ServiceConnect, Upstream}
 )  # fmt: skip
 """Types that Consul decodes through an anonymous struct. Go's error texts then do not name the struct."""
-FIELDS_MAX = 256
-"""The limit for the fields of an object that handlers look through. The largest struct has about 40."""
 _INT_BITS = 63
 _UNCHANGED = (str, bool)
 """Values of these types need no conversion and no check. Most fields have such a type."""
@@ -78,20 +75,13 @@ _UNCHANGED = (str, bool)
 
 def decode_struct(value: Any, type_: type[T], where: str = "") -> T:
     """Converts `value` to a struct. Raises `GoDecodeError`."""
-    return run_to_completion(struct_steps(value, type_, where))
-
-
-def struct_steps(value: Any, type_: type[T], where: str = "") -> Steps[T]:
-    """Does the same as `decode_struct`, in steps."""
     if value is None:
         return type_()
     if not isinstance(value, dict):
         raise _mismatch(value, where, f"structs.{type_.__name__}")
     fields = _fields(type_)  # type: ignore[arg-type]  # mypy does not know that classes are hashable
     kwargs: dict[str, Any] = {}
-    for at, (key, item) in enumerate(value.items(), 1):
-        if not at % ROWS_PER_STEP:
-            yield
+    for key, item in value.items():
         found = fields.get(key.lower())
         if found is None:
             if key.lower() in _IGNORED.get(type_, ()) or is_unset(key, item):
@@ -102,15 +92,12 @@ def struct_steps(value: Any, type_: type[T], where: str = "") -> Steps[T]:
         if kind is plain_type and (kind is not int or 0 <= item < 1 << _INT_BITS):
             kwargs[name] = item
         elif isinstance(item, (dict, list)):
-            kwargs[name] = yield from _value(
-                item, annotation, _field_path(type_, where, shown), name
-            )
+            kwargs[name] = _value(item, annotation, _field_path(type_, where, shown), name)
         elif item is not None:
             kwargs[name] = _convert(item, annotation, _field_path(type_, where, shown), name)
     if type_ is NodeService and (connect := kwargs.get("connect")) and connect.sidecar_service:
-        sidecar = yield from struct_steps(connect.sidecar_service, SidecarDefinition)
+        sidecar = decode_struct(connect.sidecar_service, SidecarDefinition)
         kwargs["connect"] = ServiceConnect(connect.native, sidecar.as_stored())
-    yield
     return type_(**kwargs)
 
 
@@ -122,22 +109,9 @@ def _field_path(type_: type, where: str, field: str) -> str:
     return f"{type_.__name__}.{path}{field}"
 
 
-def body_steps(body: bytes, type_: type[T]) -> Steps[T]:
-    """Converts a request's body to a struct, in steps. Raises `GoDecodeError`."""
-    return (yield from struct_steps((yield from json_steps(body)), type_))
-
-
-def object_steps(body: bytes) -> Steps[Any]:
-    """Parses a body like `json_steps`. If it is an object, it has at most `FIELDS_MAX` fields."""
-    value = yield from json_steps(body)
-    if has_too_many_fields(value):
-        raise GoDecodeError(f"more than {FIELDS_MAX} fields in one object")
-    return value
-
-
-def has_too_many_fields(value: Any) -> bool:
-    """Returns True for an object with more than `FIELDS_MAX` fields, which no struct has."""
-    return isinstance(value, dict) and len(value) > FIELDS_MAX
+def decode_json(body: bytes, type_: type[T]) -> T:
+    """Converts a request's body to a struct. Raises `GoDecodeError`."""
+    return decode_struct((parse_json(body)), type_)
 
 
 @cache
@@ -164,35 +138,25 @@ def _plain_type(annotation: Any) -> type | None:
     return annotation if annotation in _UNCHANGED else None
 
 
-def _value(value: Any, annotation: Any, shown: str, name: str) -> Steps[Any]:
-    """Converts the value of a field or an item, of any type, in steps."""
+def _value(value: Any, annotation: Any, shown: str, name: str) -> Any:
+    """Converts the value of a field or an item, of any type."""
     if not isinstance(value, (dict, list)):
         return _convert(value, annotation, shown, name)
     annotation, origin = _shape(annotation)
     if annotation is Any:
-        return (yield from float_steps(value))
+        return with_floats(value)
     if isinstance(value, list):
         if origin is not list:
             return _convert(value, annotation, shown, name)
         inner = get_args(annotation)[0]
-        items = []
-        for at, item in enumerate(value):
-            if not at % ROWS_PER_STEP:
-                yield
-            items.append((yield from _value(item, inner, shown, "")))
-        return items
+        return [_value(item, inner, shown, "") for item in value]
     if name == "sidecar_service":
         return value  # a definition, which is decoded later with its own types
     if origin is dict:
         inner = get_args(annotation)[1]
-        found = {}
-        for at, (key, item) in enumerate(value.items()):
-            if not at % ROWS_PER_STEP:
-                yield
-            found[key] = yield from _value(item, inner, shown, "")
-        return found
+        return {key: _value(item, inner, shown, "") for key, item in value.items()}
     if isinstance(annotation, type) and issubclass(annotation, msgspec.Struct):
-        return (yield from struct_steps(value, annotation, shown))
+        return decode_struct(value, annotation, shown)
     return _convert(value, annotation, shown, name)
 
 
@@ -210,7 +174,7 @@ def _convert(value: Any, annotation: Any, shown: str, name: str) -> Any:
         return _duration(value)
     annotation, origin = _shape(annotation)
     if annotation is Any:
-        return run_to_completion(float_steps(value))
+        return with_floats(value)
     if origin is not None:
         raise _mismatch(value, shown, _go_type(annotation))
     return _scalar(value, annotation, shown)
@@ -293,11 +257,6 @@ def _mismatch(value: Any, shown: str, wanted: str) -> GoDecodeError:
 
 def decode_service_definition(value: Any) -> ServiceDefinition:
     """Converts the body of a registration without validating it. Raises `GoDecodeError`."""
-    return run_to_completion(definition_steps(value))
-
-
-def definition_steps(value: Any) -> Steps[ServiceDefinition]:
-    """Does the same as `decode_service_definition`, in steps."""
     if value is None:
         value = {}
     if not isinstance(value, dict):
@@ -305,9 +264,7 @@ def definition_steps(value: Any) -> Steps[ServiceDefinition]:
     kwargs: dict[str, Any] = {}
     checks: list[CheckType] = []
     token = ""
-    for at, (key, item) in enumerate(value.items(), 1):
-        if not at % ROWS_PER_STEP:
-            yield
+    for key, item in value.items():
         found = _SERVICE_FIELDS.get(key.lower())
         if found is None:
             if is_unset(key, item):
@@ -316,7 +273,7 @@ def definition_steps(value: Any) -> Steps[ServiceDefinition]:
         if item is None:
             continue
         name, annotation = found
-        converted = yield from _value(item, annotation, f".{key[:1].upper()}{key[1:]}", name)
+        converted = _value(item, annotation, f".{key[:1].upper()}{key[1:]}", name)
         if name == "check":
             # Configuration tools often write an empty check, which is ignored.
             checks[:0] = [converted] if converted != CheckType() else []
@@ -330,12 +287,10 @@ def definition_steps(value: Any) -> Steps[ServiceDefinition]:
     if not service.id:
         service = msgspec.structs.replace(service, id=service.service)
     if service.proxy.upstreams:
-        upstreams = yield from mapped(
-            service.proxy.upstreams,
-            lambda up: msgspec.structs.replace(
-                up, destination_type=up.destination_type or "service"
-            ),
-        )
+        upstreams = [
+            msgspec.structs.replace(up, destination_type=up.destination_type or "service")
+            for up in service.proxy.upstreams
+        ]
         proxy = msgspec.structs.replace(service.proxy, upstreams=upstreams)
         service = msgspec.structs.replace(service, proxy=proxy)
     return ServiceDefinition(service=service, checks=tuple(checks), token=token)

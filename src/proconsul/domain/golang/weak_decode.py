@@ -19,7 +19,6 @@ from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.golang.parse import is_unset
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import parse_duration_ns
-from proconsul.util.steps import ROWS_PER_STEP, Steps, run_to_completion
 
 T = TypeVar("T", bound=GoStruct)
 
@@ -48,7 +47,7 @@ class Decoded(Struct):
     unused: list[str] = field(default_factory=list)
 
     def fail(self, error: str) -> None:
-        """Counts an error, and keeps its text if there is room."""
+        """Counts an error, and keeps its text if it is one of the first."""
         self.error_count += 1
         if len(self.errors) < REPORTED_MAX:
             self.errors.append(error)
@@ -59,13 +58,8 @@ def weak_decode(value: Any, type_: type[T]) -> tuple[T, list[str]]:
 
     Raises `WeakDecodeError` with the first errors.
     """
-    return run_to_completion(weak_steps(value, type_))
-
-
-def weak_steps(value: Any, type_: type[T]) -> Steps[tuple[T, list[str]]]:
-    """Does the same as `weak_decode`, in steps."""
     out = Decoded()
-    result = yield from _struct("", value, type_, out, 0)
+    result = _struct("", value, type_, out, 0)
     if out.errors:
         points = "\n".join(sorted(f"* {error}" for error in out.errors))
         raise WeakDecodeError(f"{out.error_count} error(s) decoding:\n\n{points}")
@@ -87,7 +81,7 @@ def _fields(type_: type) -> dict[str, tuple[str, Any, str]]:
     return table
 
 
-def _struct(path: str, value: Any, type_: type, out: Decoded, depth: int) -> Steps[Any]:
+def _struct(path: str, value: Any, type_: type, out: Decoded, depth: int) -> Any:
     if depth > _NESTING_MAX:
         raise WeakDecodeError("input is nested too deeply")
     if not isinstance(value, dict):
@@ -95,9 +89,7 @@ def _struct(path: str, value: Any, type_: type, out: Decoded, depth: int) -> Ste
         return type_()
     fields = _fields(type_)
     kwargs: dict[str, Any] = {}
-    for at, (key, item) in enumerate(value.items(), 1):
-        if not at % ROWS_PER_STEP:
-            yield
+    for key, item in value.items():
         found = fields.get(key.lower())
         if found is None:
             if not is_unset(key, item) and len(out.unused) < REPORTED_MAX:
@@ -107,10 +99,9 @@ def _struct(path: str, value: Any, type_: type, out: Decoded, depth: int) -> Ste
         if item is None or (name in kwargs and key != shown):
             continue  # if a field has several spellings, the canonical name counts
         below = f"{path}.{shown}" if path else shown
-        kwargs[name] = yield from _value(
+        kwargs[name] = _value(
             below, item, annotation, out, depth + 1, duration=name.endswith("_ns")
         )
-    yield
     return type_(**kwargs)
 
 
@@ -121,26 +112,26 @@ def _shown(text: str) -> str:
 
 def _value(
     path: str, value: Any, annotation: Any, out: Decoded, depth: int, *, duration: bool = False
-) -> Steps[Any]:
+) -> Any:
     origin = get_origin(annotation)
     if origin in {Union, types.UnionType}:
         annotation = next(arg for arg in get_args(annotation) if arg is not type(None))
         origin = get_origin(annotation)
     if origin is list:
-        return (yield from _list(path, value, get_args(annotation)[0], out, depth))
+        return _list(path, value, get_args(annotation)[0], out, depth)
     unsigned = origin is Annotated and annotation != Int64
     if origin is Annotated:
         annotation, origin = int, None
     if isinstance(value, list) and len(value) == 1:
-        value = (yield from _unsliced(value[0], depth)) if annotation is Any else value[0]
+        value = _unsliced(value[0], depth) if annotation is Any else value[0]
     if value is None:
         return _zero(annotation)
     if annotation is Any:
         return value
     if origin is dict:
-        return (yield from _map(path, value, get_args(annotation)[1], out, depth))
+        return _map(path, value, get_args(annotation)[1], out, depth)
     if isinstance(annotation, type) and issubclass(annotation, GoStruct):
-        return (yield from _struct(path, value, annotation, out, depth))
+        return _struct(path, value, annotation, out, depth)
     if duration and isinstance(value, str):
         try:
             return parse_duration_ns(value)
@@ -157,53 +148,39 @@ def _value(
     return found
 
 
-def _list(path: str, value: Any, item_type: Any, out: Decoded, depth: int) -> Steps[list[Any]]:
+def _list(path: str, value: Any, item_type: Any, out: Decoded, depth: int) -> list[Any]:
     if value == {}:
         return []
-    items = []
-    for at, item in enumerate(value if isinstance(value, list) else [value]):
-        if not at % ROWS_PER_STEP:
-            yield
-        items.append((yield from _value(f"{path}[{at}]", item, item_type, out, depth)))
-    return items
+    items = value if isinstance(value, list) else [value]
+    return [_value(f"{path}[{at}]", item, item_type, out, depth) for at, item in enumerate(items)]
 
 
-def _map(path: str, value: Any, item_type: Any, out: Decoded, depth: int) -> Steps[dict[str, Any]]:
+def _map(path: str, value: Any, item_type: Any, out: Decoded, depth: int) -> dict[str, Any]:
     found: dict[str, Any] = {}
     if isinstance(value, list):
         for at, item in enumerate(value):
-            yield
-            found |= yield from _map(f"{path}[{at}]", item, item_type, out, depth)
+            found |= _map(f"{path}[{at}]", item, item_type, out, depth)
         return found
     if not isinstance(value, dict):
         out.fail(f"'{path}' expected a map, got '{kind_name(value)}'")
         return found
-    for at, (key, item) in enumerate(value.items()):
-        if not at % ROWS_PER_STEP:
-            yield
-        found[key] = yield from _value(f"{path}[{_shown(key)}]", item, item_type, out, depth)
+    for key, item in value.items():
+        found[key] = _value(f"{path}[{_shown(key)}]", item, item_type, out, depth)
     return found
 
 
-def _unsliced(value: Any, depth: int) -> Steps[Any]:
+def _unsliced(value: Any, depth: int) -> Any:
     """Converts free-form data: in maps, a list with one item becomes the item."""
     if depth > _NESTING_MAX:
         raise WeakDecodeError("input is nested too deeply")
     if isinstance(value, dict):
         found = {}
-        for at, (key, item) in enumerate(value.items()):
-            if not at % ROWS_PER_STEP:
-                yield
+        for key, item in value.items():
             only = item[0] if isinstance(item, list) and len(item) == 1 else item
-            found[key] = yield from _unsliced(only, depth + 1)
+            found[key] = _unsliced(only, depth + 1)
         return found
     if isinstance(value, list):
-        items = []
-        for at, item in enumerate(value):
-            if not at % ROWS_PER_STEP:
-                yield
-            items.append((yield from _unsliced(item, depth + 1)))
-        return items
+        return [_unsliced(item, depth + 1) for item in value]
     return value
 
 

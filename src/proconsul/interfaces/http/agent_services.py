@@ -27,9 +27,9 @@ from proconsul.domain.definitions import (
     validate_status,
 )
 from proconsul.domain.filters.filter import filter_in_steps
-from proconsul.domain.golang.decode import definition_steps, object_steps
+from proconsul.domain.golang.decode import decode_service_definition
 from proconsul.domain.golang.json import to_json
-from proconsul.domain.golang.parse import GoDecodeError
+from proconsul.domain.golang.parse import GoDecodeError, parse_json
 from proconsul.domain.later_fields import without_later_fields
 from proconsul.domain.registration import service_problem
 from proconsul.interfaces.http import views
@@ -107,7 +107,7 @@ async def service(api: HttpApi, req: ApiRequest) -> Response:
 async def register_service(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/agent/service/register"""
     try:
-        definition, idle = await api.decoded(_definition(req.request.body))
+        definition, idle = await api.decode(_definition, req.request.body)
     except GoDecodeError as error:
         raise bad_request(f"Request decode failed: {undecodable(error)}") from None
     if idle:
@@ -126,13 +126,13 @@ async def register_service(api: HttpApi, req: ApiRequest) -> Response:
     return Response()
 
 
-def _definition(body: bytes) -> Steps[tuple[ServiceDefinition, list[str]]]:
+def _definition(body: bytes) -> tuple[ServiceDefinition, list[str]]:
     """Returns the valid definition, and the names of fields without effect. Raises `HttpError`, too."""
-    value, idle = (yield from object_steps(body)), list[str]()
+    value, idle = parse_json(body), list[str]()
     if isinstance(value, dict):
         value, idle, _ = without_later_fields(value)
-    definition = yield from definition_steps(value)
-    if problem := (yield from service_problem(definition)):
+    definition = decode_service_definition(value)
+    if problem := (service_problem(definition)):
         raise bad_request(problem)
     return definition, idle
 

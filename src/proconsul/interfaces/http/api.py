@@ -17,11 +17,11 @@ from msgspec.structs import replace
 
 from proconsul.agent.agent import Agent
 from proconsul.agent.cache_types import CacheType
-from proconsul.domain.acl.authorizers import require_for_large_request
+from proconsul.domain.acl.authorizers import UNPRIVILEGED_BYTES_MAX, require_for_large_request
 from proconsul.domain.decode_steps import ITEM_BYTES
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.golang.json import to_json
-from proconsul.domain.golang.parse import VALUES_MAX, GoDecodeError, punctuation
+from proconsul.domain.golang.parse import punctuation
 from proconsul.interfaces.http.compression import Compressor
 from proconsul.interfaces.http.cross_origin import READS_WITH_EFFECTS, refuse_cross_origin
 from proconsul.interfaces.http.errors import HttpError, method_not_allowed, translate
@@ -59,10 +59,10 @@ from proconsul.rpc.table import Cost, Method, QueryT, ResponseT
 from proconsul.runtime.budget import REQUESTS_BYTES_MAX, Account, ByteBudget, charge
 from proconsul.runtime.clients import caller, client, set_if_changed
 from proconsul.runtime.encoder import Chunks, Encoder
-from proconsul.runtime.scheduler import FairSemaphore, budget_s, checkpoint, run_steps
+from proconsul.runtime.scheduler import FairSemaphore, budget_s, checkpoint
 from proconsul.runtime.single_flight import SingleFlight
+from proconsul.runtime.workers import compute
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import Steps
 
 if TYPE_CHECKING:
     from proconsul.diagnostics.inventory.service_list import ServiceLists
@@ -74,10 +74,10 @@ T = TypeVar("T")
 HandlerResult: TypeAlias = Response | Coroutine[Any, Any, Response]
 Handler: TypeAlias = Callable[["HttpApi", ApiRequest], HandlerResult]
 
+INLINE_VALUES_MAX = 1024
+"""A body with this many values is decoded on the event loop, in a few milliseconds."""
 BODY_BYTES_MAX = 1 << 20
 """The largest body, except for keys, transactions and snapshots, which have their own limits."""
-VETTED_BYTES_MIN = 64 * 1024
-"""Larger bodies are decoded only for tokens that may write anything at all."""
 ESTATES_MAX = 2
 """How many requests may hold the catalogs of all datacenters in memory at once."""
 _SPOOLED = b"/v1/snapshot"
@@ -234,12 +234,10 @@ class HttpApi:
         """Returns the request's ACL token, or the agent's default token."""
         return token_of(req, self.config)
 
-    async def decoded(self, steps: Steps[T]) -> T:
-        """Runs `steps`, which decode a body, while other requests are served. Raises `GoDecodeError`."""
-        try:
-            return await run_steps(steps)
-        except RecursionError:
-            raise GoDecodeError("exceeded max depth") from None
+    async def decode(self, read: Callable[[bytes], T], body: bytes) -> T:
+        """Returns or raises what the pure function `read` does. A large JSON body is read on a thread."""
+        is_small = len(body) <= UNPRIVILEGED_BYTES_MAX and punctuation(body)[1] <= INLINE_VALUES_MAX
+        return read(body) if is_small else await compute(read, body)
 
     def json(
         self,
@@ -371,13 +369,15 @@ class HttpApi:
         body = req.request.body
         if route.pattern not in _OWN_LIMITS and (refusal := _body_too_large(len(body))) is not None:
             return refusal
-        if len(body) > VETTED_BYTES_MIN:
+        if len(body) > UNPRIVILEGED_BYTES_MAX:
             require_for_large_request(await self.agent.access.authorizer(self.token(req)))
             await checkpoint()  # merely copying such a body takes a millisecond
         if route.pattern != "/v1/kv/":
             _, values = punctuation(body)
-            charge(2 * ITEM_BYTES * min(values, VALUES_MAX))  # once as JSON, and once as structs
-            if len(body) > VETTED_BYTES_MIN:
+            charge(
+                ITEM_BYTES * min(2 * values, len(body) // 2)
+            )  # once as JSON, and once as structs
+            if len(body) > UNPRIVILEGED_BYTES_MAX:
                 await checkpoint()  # counting has taken as long as a slice
         return await complete(route.handler(self, req))
 

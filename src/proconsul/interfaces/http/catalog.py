@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, TypeVar
 
 import msgspec
@@ -17,7 +18,7 @@ from proconsul.domain.catalog import (
     RegisterRequest,
 )
 from proconsul.domain.gateways import IndexedGatewayServices
-from proconsul.domain.golang.decode import body_steps
+from proconsul.domain.golang.decode import decode_json
 from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.options import (
     DatacentersRequest,
@@ -65,7 +66,7 @@ async def _write(api: HttpApi, req: ApiRequest, method: Method, type_: type[Any]
 async def decode_body(api: HttpApi, req: ApiRequest, type_: type[T]) -> T:
     """Decodes the request's body into a struct. Raises `HttpError` 400 with Consul's text."""
     try:
-        return await api.decoded(body_steps(req.request.body, type_))
+        return await api.decode(partial(decode_json, type_=type_), req.request.body)
     except GoDecodeError as error:
         raise bad_request(f"Request decode failed: {undecodable(error)}") from None
 

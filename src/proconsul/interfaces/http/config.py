@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.forms import (
     ConfigEntryError,
-    entry_steps,
+    from_map,
     make,
     view,
 )
@@ -17,7 +17,7 @@ from proconsul.domain.config_entries.messages import (
     IndexedConfigEntries,
 )
 from proconsul.domain.config_entries.normal import proxy_defaults_name
-from proconsul.domain.golang.parse import GoDecodeError, float_steps, json_steps
+from proconsul.domain.golang.parse import GoDecodeError, parse_json, with_floats
 from proconsul.domain.golang.weak_decode import WeakDecodeError
 from proconsul.domain.mesh_requests import ConfigEntryQuery
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
@@ -28,13 +28,12 @@ from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import Steps
 
 
 async def apply(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/config"""
     try:
-        entry = await api.decoded(_entry(req.request.body))
+        entry = await api.decode(_entry, req.request.body)
     except (GoDecodeError, ConfigEntryError, WeakDecodeError) as error:
         raise bad_request(f"Bad request: Request decoding failed: {error}") from None
     op = c.UPSERT
@@ -45,9 +44,9 @@ async def apply(api: HttpApi, req: ApiRequest) -> Response:
     )
 
 
-def _entry(body: bytes) -> Steps[c.ConfigEntry]:
-    value = yield from json_steps(body)
-    return (yield from entry_steps((yield from float_steps(value))))
+def _entry(body: bytes) -> c.ConfigEntry:
+    value = parse_json(body)
+    return from_map(with_floats(value))
 
 
 def _request(api: HttpApi, req: ApiRequest, op: str, entry: c.ConfigEntry) -> ConfigEntryRequest:

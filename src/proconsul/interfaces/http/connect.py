@@ -6,6 +6,7 @@ It follows `agent/connect_ca_endpoint.go` and the `AgentConnect...` handlers of
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from msgspec import Raw
@@ -13,8 +14,8 @@ from msgspec import Raw
 from proconsul.agent.mesh.connect import AuthorizeRequestError
 from proconsul.domain import connect as ca
 from proconsul.domain.base import GoStruct, bytes_of
-from proconsul.domain.golang.decode import object_steps, struct_steps
-from proconsul.domain.golang.parse import GoDecodeError
+from proconsul.domain.golang.decode import decode_struct
+from proconsul.domain.golang.parse import GoDecodeError, parse_json
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request
@@ -67,7 +68,7 @@ async def leaf(api: HttpApi, req: ApiRequest) -> Response:
 
 async def authorize(api: HttpApi, req: ApiRequest) -> Response:
     """POST /v1/agent/connect/authorize: may the owner of this certificate connect to `Target`?"""
-    question = await _decoded(api, req, ConnectAuthorizeRequest)
+    question = await api.decode(partial(_decode, ConnectAuthorizeRequest), req.request.body)
     try:
         allowed, reason, meta = await api.agent.connect.authorize(
             question.target, question.client_cert_uri, api.token(req)
@@ -88,7 +89,7 @@ async def configuration(api: HttpApi, req: ApiRequest) -> Response:
         )
         tree = plain(out, "cluster_id", config=None) | {"Config": _plain(out.config)}
         return api.json(req, tree)
-    given = await _decoded(api, req, CAConfiguration)
+    given = await api.decode(partial(_decode, CAConfiguration), req.request.body)
     config = ca.CAConfiguration(
         provider=given.provider,
         config=given.config,
@@ -111,13 +112,13 @@ async def configuration(api: HttpApi, req: ApiRequest) -> Response:
     return Response(200)
 
 
-async def _decoded(api: HttpApi, req: ApiRequest, type_: Any) -> Any:
+def _decode(type_: Any, body: bytes) -> Any:
     try:
-        value = await api.decoded(object_steps(req.request.body))
+        value = parse_json(body)
         if isinstance(value, dict) and "force_without_cross_signing" in value:
             value = dict(value)
             value["ForceWithoutCrossSigning"] = value.pop("force_without_cross_signing")
-        return await api.decoded(struct_steps(value, type_))
+        return decode_struct(value, type_)
     except GoDecodeError as error:
         raise bad_request(f"Bad request: Request decode failed: {error}") from None
 

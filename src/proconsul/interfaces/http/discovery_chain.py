@@ -11,8 +11,8 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog import MeshGatewayConfig
 from proconsul.domain.config_entries.forms import view
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain, DiscoveryChainResponse
-from proconsul.domain.golang.parse import GoDecodeError, float_steps, json_steps
-from proconsul.domain.golang.weak_decode import WeakDecodeError, kind_name, weak_steps
+from proconsul.domain.golang.parse import GoDecodeError, parse_json, with_floats
+from proconsul.domain.golang.weak_decode import WeakDecodeError, kind_name, weak_decode
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import bad_request
@@ -21,7 +21,6 @@ from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
-from proconsul.util.steps import Steps
 
 _GATEWAY_MODES = frozenset({"", "none", "local", "remote"})
 
@@ -46,7 +45,7 @@ def read(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 async def _read_overridden(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> Response:
     try:
-        given = await api.decoded(_overrides(req.request.body))
+        given = await api.decode(_overrides, req.request.body)
     except (GoDecodeError, WeakDecodeError) as error:
         raise bad_request(f"Bad request: Request decoding failed: {error}") from None
     if given.override_mesh_gateway.mode not in _GATEWAY_MODES:
@@ -67,14 +66,13 @@ def _read(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> HandlerResu
     return api.query(methods.DISCOVERY_CHAIN_GET, request, render, cache=DISCOVERY_CHAIN)
 
 
-def _overrides(body: bytes) -> Steps[_Overrides]:
-    raw = yield from json_steps(body)
-    raw = (yield from float_steps(raw)) or {}
+def _overrides(body: bytes) -> _Overrides:
+    raw = with_floats(parse_json(body)) or {}
     if not isinstance(raw, dict):
         raise GoDecodeError(
             f"json: cannot unmarshal {kind_name(raw)} into Go value of type map[string]interface {{}}"
         )
-    found, _ = yield from weak_steps(raw, _Overrides)
+    found, _ = weak_decode(raw, _Overrides)
     return found
 
 

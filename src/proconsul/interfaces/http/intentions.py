@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from proconsul.domain import intention as ixn
 from proconsul.domain import mesh_requests as m
 from proconsul.domain.config_entries import forms
-from proconsul.domain.golang.decode import object_steps, struct_steps
-from proconsul.domain.golang.parse import GoDecodeError
+from proconsul.domain.golang.decode import decode_struct
+from proconsul.domain.golang.parse import GoDecodeError, parse_json
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import PERMISSION_DENIED, HttpError, bad_request
@@ -58,14 +58,14 @@ def intentions(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 async def _create(api: HttpApi, req: ApiRequest) -> Response:
     try:
-        row = await _decoded(api, req.request.body)
+        row = await api.decode(_decode, req.request.body)
     except GoDecodeError as error:
         raise HttpError(500, f"Failed to decode request body: {error}") from None
     return api.json(req, {"ID": await _apply(api, req, ixn.CREATE, row)})
 
 
-async def _decoded(api: HttpApi, body: bytes) -> ixn.Intention:
-    value = await api.decoded(object_steps(body))
+def _decode(body: bytes) -> ixn.Intention:
+    value = parse_json(body)
     if isinstance(value, dict):
         for key in [key for key in value if key.lower() in _NOT_SET]:
             if not isinstance(value[key], str | None):
@@ -78,7 +78,7 @@ async def _decoded(api: HttpApi, body: bytes) -> ixn.Intention:
                 )
             del value[key]
     try:
-        return ixn.without_later_fields(await api.decoded(struct_steps(value, ixn.Intention)))
+        return ixn.without_later_fields(decode_struct(value, ixn.Intention))
     except ixn.InvalidIntentionError as error:
         raise bad_request(f"Bad request: {error}") from None
     except GoDecodeError as error:
@@ -102,7 +102,7 @@ async def intention(api: HttpApi, req: ApiRequest) -> Response:
     """GET, PUT and DELETE /v1/connect/intentions/:id"""
     if req.request.method == "PUT":
         try:
-            row = replace(await _decoded(api, req.request.body), id=req.rest)
+            row = replace(await api.decode(_decode, req.request.body), id=req.rest)
         except GoDecodeError as error:
             raise bad_request(f"Bad request: Request decode failed: {error}") from None
         return api.json(req, {"ID": await _apply(api, req, ixn.UPDATE, row)})
@@ -151,7 +151,7 @@ async def _upsert(
     api: HttpApi, req: ApiRequest, source: m.IntentionMatchEntry, to: m.IntentionMatchEntry
 ) -> Response:
     try:
-        row = await _decoded(api, req.request.body)
+        row = await api.decode(_decode, req.request.body)
     except GoDecodeError as error:
         raise bad_request(f"Bad request: Request decode failed: {error}") from None
     if row.source_name not in {"", source.name} or row.destination_name not in {"", to.name}:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
 
 from proconsul.domain.autopilot import ServerHealth
-from proconsul.domain.golang.decode import body_steps
+from proconsul.domain.golang.decode import decode_json
 from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.operator import (
     AutopilotConfig,
@@ -104,7 +105,7 @@ def autopilot_configuration(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 async def _set_autopilot(api: HttpApi, req: ApiRequest) -> Response:
     try:
-        config = await api.decoded(body_steps(req.request.body, AutopilotConfig))
+        config = await api.decode(partial(decode_json, type_=AutopilotConfig), req.request.body)
     except GoDecodeError as error:
         raise bad_request(f"Bad request: Error parsing autopilot config: {error}") from None
     cas, index = req.has("cas"), 0

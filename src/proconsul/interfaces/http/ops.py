@@ -12,8 +12,7 @@ from proconsul.agent.events import VERSION_MAX, HeardEvent, UserEvent, check_eve
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.definitions import multierror
 from proconsul.domain.errors import ACL_NOT_FOUND, DomainError
-from proconsul.domain.golang.decode import object_steps
-from proconsul.domain.golang.parse import GoDecodeError, kind_of
+from proconsul.domain.golang.parse import GoDecodeError, kind_of, parse_json
 from proconsul.domain.operator import (
     EventFireRequest,
     KeyringRequest,
@@ -78,7 +77,7 @@ async def keyring(api: HttpApi, req: ApiRequest) -> Response:
 async def _arguments(api: HttpApi, body: bytes) -> tuple[str, str, int, bool]:
     """Returns the key, the token, the relay factor and whether the request is local only."""
     try:
-        value = await api.decoded(object_steps(body))
+        value = await api.decode(parse_json, body)
     except GoDecodeError as error:
         raise bad_request(f"Bad request: Request decode failed: {error}") from None
     if value is None:

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from proconsul.agent.cache_types import PREPARED_QUERY
 from proconsul.domain import prepared_query as q
 from proconsul.domain.errors import QUERY_NOT_FOUND
-from proconsul.domain.golang.decode import has_too_many_fields, object_steps, struct_steps
-from proconsul.domain.golang.parse import GoDecodeError
+from proconsul.domain.golang.decode import decode_struct
+from proconsul.domain.golang.parse import GoDecodeError, parse_json
 from proconsul.domain.options import DCSpecificRequest, QuerySource
 from proconsul.interfaces.http import views
 from proconsul.interfaces.http.api import HandlerResult, HttpApi, complete
@@ -26,7 +26,6 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Method, QueryT, ResultT
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import Steps
 
 _INTEGER = re.compile(r"[+-]?\d{1,18}")
 EXECUTE, EXPLAIN = "/execute", "/explain"
@@ -61,14 +60,14 @@ async def specific(api: HttpApi, req: ApiRequest) -> Response:
     op = q.UPDATE if method == "PUT" else q.DELETE
     query = q.PreparedQuery()
     if op == q.UPDATE and req.request.body:
-        query = await _decoded(api, req.request.body)
+        query = await api.decode(_decode, req.request.body)
     await _apply(api, req, op, replace(query, id=req.rest))
     return Response(200)
 
 
 async def _create(api: HttpApi, req: ApiRequest) -> Response:
     return api.json(
-        req, {"ID": await _apply(api, req, q.CREATE, await _decoded(api, req.request.body))}
+        req, {"ID": await _apply(api, req, q.CREATE, await api.decode(_decode, req.request.body))}
     )
 
 
@@ -82,7 +81,7 @@ async def _apply(api: HttpApi, req: ApiRequest, op: str, query: q.PreparedQuery)
     return await api.agent.rpc(methods.PREPARED_QUERY_APPLY, request)
 
 
-def _with_datacenters(query: Any) -> Steps[Any]:
+def _with_datacenters(query: Any) -> Any:
     """Returns the query with `Datacenters` in place of the failover `Targets` of later clients.
 
     Clients since Consul 1.14 may write datacenters as targets. Targets that name a peer or a
@@ -90,24 +89,23 @@ def _with_datacenters(query: Any) -> Steps[Any]:
     """
     try:
         service, failover = query["Service"], query["Service"]["Failover"]
-        if has_too_many_fields(failover) or failover.get("Datacenters"):
+        if failover.get("Datacenters"):
             return query
         datacenters = []
         for target in failover["Targets"]:
             if not target["Datacenter"] or sum(map(bool, target.values())) > 1:
                 return query
             datacenters.append(target["Datacenter"])
-            yield
     except (KeyError, TypeError, AttributeError):  # it has none, or is refused when it is decoded
         return query
     rest = {name: value for name, value in failover.items() if name != "Targets"}
     return {**query, "Service": {**service, "Failover": rest | {"Datacenters": datacenters}}}
 
 
-async def _decoded(api: HttpApi, body: bytes) -> q.PreparedQuery:
+def _decode(body: bytes) -> q.PreparedQuery:
     try:
-        value = await api.decoded(_with_datacenters(await api.decoded(object_steps(body))))
-        return await api.decoded(struct_steps(value, q.PreparedQuery))
+        value = _with_datacenters(parse_json(body))
+        return decode_struct(value, q.PreparedQuery)
     except GoDecodeError as error:
         raise bad_request(f"Request decode failed: {error}") from None
 

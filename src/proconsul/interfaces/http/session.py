@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from msgspec.structs import fields, replace
@@ -11,8 +12,8 @@ from proconsul.domain.catalog import (
     CRITICAL,
     SERF_CHECK_ID,
 )
-from proconsul.domain.golang.decode import object_steps, struct_steps
-from proconsul.domain.golang.parse import GoDecodeError
+from proconsul.domain.golang.decode import decode_struct
+from proconsul.domain.golang.parse import GoDecodeError, parse_json
 from proconsul.domain.options import NodeSpecificRequest, ServiceSpecificRequest
 from proconsul.domain.session import (
     BEHAVIOR_RELEASE,
@@ -56,7 +57,7 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
         behavior=BEHAVIOR_RELEASE,
     )
     if req.request.body:
-        session = await _merged(api, session, req.request.body)
+        session = await api.decode(partial(_merge, session), req.request.body)
     if is_remote and not session.node:
         session = await _held_by_ttl(api, session, write)
     request = SessionRequest(op=SESSION_CREATE, session=_checks_fixed(session), **write)
@@ -91,13 +92,13 @@ async def _held_by_ttl(api: HttpApi, session: Session, where: dict[str, str]) ->
     return replace(session, node=min(healthy), checks=[])
 
 
-async def _merged(api: HttpApi, session: Session, body: bytes) -> Session:
+def _merge(session: Session, body: bytes) -> Session:
     """Returns the session with the fields of the body. Unknown fields are ignored, as in Consul."""
     try:
-        value = await api.decoded(object_steps(body))
+        value = parse_json(body)
         if isinstance(value, dict):
             value = {k: v for k, v in value.items() if k.lower() in _NAMES}
-        given = await api.decoded(struct_steps(value, Session))
+        given = decode_struct(value, Session)
     except GoDecodeError as error:
         raise bad_request(f"Request decode failed: {error}") from None
     names = {k.lower() for k, v in (value or {}).items() if v is not None}

@@ -5,6 +5,7 @@ A transaction that only reads is not written to the log, and any server may answ
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -12,8 +13,8 @@ from msgspec.structs import replace
 from proconsul.domain.base import GoStruct, Uint64, raw_bytes
 from proconsul.domain.catalog import HealthCheck, Node, NodeService, Weights
 from proconsul.domain.errors import OutcomeUnknownError
-from proconsul.domain.golang.decode import struct_steps
-from proconsul.domain.golang.parse import GoDecodeError, json_steps, kind_of
+from proconsul.domain.golang.decode import decode_struct
+from proconsul.domain.golang.parse import GoDecodeError, kind_of, parse_json
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.txn import (
     TXN_OPS_MAX,
@@ -41,7 +42,6 @@ from proconsul.rpc import methods
 from proconsul.runtime.clients import BusyError
 from proconsul.util import gobase64
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import Steps, mapped
 
 _LIMIT_HELP = "See https://www.consul.io/docs/agent/options.html#txn_max_req_len."
 
@@ -122,14 +122,14 @@ async def _operations(api: HttpApi, req: ApiRequest) -> tuple[list[TxnOp] | None
             b"Connection: close\r\n",
         )
     try:
-        ops = await api.decoded(_decoded(api, body))
+        ops = await api.decode(partial(_decode, api), body)
     except GoDecodeError as error:
         raise bad_request(f"Failed to parse body: {error}") from None
     return ops or None, sum(map(writes, ops))
 
 
-def _decoded(api: HttpApi, body: bytes) -> Steps[list[TxnOp]]:
-    given = yield from json_steps(body)
+def _decode(api: HttpApi, body: bytes) -> list[TxnOp]:
+    given = parse_json(body)
     if given is not None and not isinstance(given, list):
         raise GoDecodeError(
             f"json: cannot unmarshal {kind_of(given)} into Go value of type api.TxnOps"
@@ -138,12 +138,8 @@ def _decoded(api: HttpApi, body: bytes) -> Steps[list[TxnOp]]:
         raise HttpError(
             413, f"Transaction contains too many operations ({len(given)} > {TXN_OPS_MAX})"
         )
-    decoded = []
-    for item in given or ():
-        decoded.append(  # noqa: PERF401 - a comprehension cannot yield
-            (yield from struct_steps(item, ApiTxnOp))
-        )
-    ops = yield from mapped(decoded, lambda item: _operation(api, item))
+    decoded = [decode_struct(item, ApiTxnOp) for item in given or ()]
+    ops = [_operation(api, item) for item in decoded]
     return [op for op in ops if op is not None]
 
 

@@ -20,7 +20,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.runtime.scheduler import run_steps
+from proconsul.runtime.workers import compute
 from proconsul.server.acl.checks import new_id
 from proconsul.server.acl.filtering import require
 from proconsul.server.acl.system import AclDisabledError, AclSystem
@@ -113,8 +113,8 @@ class Legacy:
         if not policies:
             raise AclNotFoundError
         versions = [(row.id, row.modify_index) for row in policies]
-        merged = await run_steps(self._system.resolver.merged_rules(policies))
-        policy = await run_steps(legacy_policy(versions, merged))
+        merged = await compute(self._system.resolver.merged_rules, policies)
+        policy = legacy_policy(versions, merged)
         settings = self._system.settings
         parent = "manage" if token.type == t.TYPE_MANAGEMENT else settings.default_policy
         tag = f"{parent}:{policy['ID']}"

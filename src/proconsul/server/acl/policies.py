@@ -9,7 +9,6 @@ from proconsul.domain.acl.rules import Syntax
 from proconsul.domain.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.checks import identified, rows_of_token
 from proconsul.server.acl.filtering import require
 from proconsul.server.acl.system import AclSystem
@@ -63,9 +62,7 @@ class Policies:
     ) -> r.ACLPolicyBatchResponse:
         """For agents that judge a token: those of its policies that they do not know yet."""
         token, roles, valid = await self._system.resolver.rows_of(request.token)
-        rows: dict[str, t.ACLPolicy | None] = dict.fromkeys(
-            await run_steps(linked_policies(token, roles))
-        )
+        rows: dict[str, t.ACLPolicy | None] = dict.fromkeys(linked_policies(token, roles))
         rows.update((policy.id, policy) for policy in valid)
         found = rows_of_token(request.policy_ids, rows)
         return r.ACLPolicyBatchResponse(policies=found, **meta(self._context, 0))

@@ -14,14 +14,14 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from proconsul.acl.resolver import TokenResolver
-from proconsul.domain.acl.rules import RulesError, Syntax, rules_in_steps
+from proconsul.acl.resolver import SHORT_RULES_CHARS, TokenResolver
+from proconsul.domain.acl.rules import RulesError, Syntax, parse_rules
 from proconsul.domain.base import GoStruct
 from proconsul.domain.errors import ACL_DISABLED, DomainError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.rpc.table import Method, ResponseT
-from proconsul.runtime.scheduler import run_steps
+from proconsul.runtime.workers import compute
 from proconsul.server.acl.replication import AclReplication
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, scan
@@ -133,7 +133,12 @@ class AclSystem:
     async def check_rules(self, owner: str, rules: str, syntax: Syntax) -> None:
         """Raises `RequestError` for invalid rules. Logs unknown keys with the name of their `owner`."""
         try:
-            parsed = await run_steps(rules_in_steps(rules, syntax))
+            is_short = len(rules) <= SHORT_RULES_CHARS
+            parsed = (
+                parse_rules(rules, syntax)
+                if is_short
+                else await compute(parse_rules, rules, syntax)
+            )
         except RulesError as error:
             raise RequestError(str(error)) from error
         if parsed.warning:

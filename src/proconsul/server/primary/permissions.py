@@ -19,7 +19,6 @@ from proconsul.rpc.caller import RpcCaller
 from proconsul.server.primary.fingerprint import gather_in_order, unless_disabled
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import run_to_completion
 
 FilteredResource: TypeAlias = Literal["service", "intention"]
 
@@ -73,11 +72,9 @@ async def _linked_rows(
                 r.ACLRoleBatchGetRequest(token=token.secret_id, role_ids=ids),
             )
         ).roles or []
-    ids = run_to_completion(identities.linked_policies(token, roles))
+    ids = identities.linked_policies(token, roles)
     found = await gather_in_order(*(_policy(read, token, policy_id) for policy_id in ids))
-    return roles, run_to_completion(
-        identities.valid_policies(token, roles, filter(None, found), datacenter)
-    )
+    return roles, identities.valid_policies(token, roles, filter(None, found), datacenter)
 
 
 async def _policy(read: RpcCaller, token: ACLToken, policy_id: str) -> ACLPolicy | None:

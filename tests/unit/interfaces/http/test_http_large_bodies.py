@@ -17,7 +17,7 @@ from proconsul.domain.acl.authorizers import NOBODY
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.golang.parse import VALUES_MAX
 from proconsul.interfaces.http import api as api_module
-from proconsul.interfaces.http.api import BODY_BYTES_MAX, VETTED_BYTES_MIN, HttpApi
+from proconsul.interfaces.http.api import BODY_BYTES_MAX, UNPRIVILEGED_BYTES_MAX, HttpApi
 from proconsul.net.http import Request
 from proconsul.rpc import methods
 from proconsul.testing.durations import assert_brief
@@ -130,7 +130,7 @@ def test_a_large_body_is_decoded_only_for_who_may_write(
 ) -> None:
     agent = Guarded(authorizer)
     api, _ = make(agent, acls_enabled=True)
-    answer = asyncio.run(ask(api, "PUT", REGISTER, b"not JSON" * VETTED_BYTES_MIN))
+    answer = asyncio.run(ask(api, "PUT", REGISTER, b"not JSON" * UNPRIVILEGED_BYTES_MAX))
     assert (answer.status, answer.body) == (403, error)
 
 

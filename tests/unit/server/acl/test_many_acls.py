@@ -77,5 +77,5 @@ def test_the_rules_of_a_legacy_token_are_parsed_once(monkeypatch: pytest.MonkeyP
     request, legacy = r.ACLPolicyResolveLegacyRequest(acl="old"), Legacy(acl.system)
     first = asyncio.run(legacy.get_policy(request, NOBODY))
     assert acl.system.resolver._parsed
-    monkeypatch.delattr(resolver, "rules_in_steps")
+    monkeypatch.delattr(resolver, "parse_rules")
     assert asyncio.run(legacy.get_policy(request, NOBODY)) == first

@@ -23,8 +23,8 @@ from proconsul.interfaces.http.responses import NO_ANSWER_HEAD, text_answer
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method, RequestT, ResponseT
+from proconsul.runtime.workers import compute
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import Steps
 
 R = TypeVar("R")
 Handler = Callable[[HttpApi, ApiRequest], Coroutine[Any, Any, Response]]
@@ -48,10 +48,10 @@ def refused(text: str) -> HttpError:
     return HttpError(400, f"Bad request: {text}")
 
 
-async def decoded(api: HttpApi, read: Callable[[bytes], Steps[R]], req: ApiRequest, noun: str) -> R:
+async def decoded(api: HttpApi, read: Callable[[bytes], R], req: ApiRequest, noun: str) -> R:
     """Decodes the body into a row, which errors call `noun`. Raises `HttpError`."""
     try:
-        return await api.decoded(read(req.request.body))
+        return await api.decode(read, req.request.body)
     except GoDecodeError as error:
         raise refused(f"{noun} decoding failed: {undecodable(error)}") from None
 
@@ -262,11 +262,11 @@ async def translate_rules(api: HttpApi, req: ApiRequest) -> Response:
     """POST /v1/acl/rules/translate converts rules from before Consul 1.4 to the present syntax."""
     if not (await api.agent.access.authorizer(api.token(req))).acl_read():
         raise PermissionDeniedError
-    from proconsul.domain.acl.translate import translation_steps
+    from proconsul.domain.acl.translate import translate_legacy_rules
 
     try:
         rules = req.request.body.decode("utf-8", "replace")
-        return text_answer(200, await api.decoded(translation_steps(rules)))
+        return text_answer(200, await compute(translate_legacy_rules, rules))
     except RulesError as error:
         raise refused(str(error)) from None
 
@@ -283,10 +283,10 @@ async def translate_token(api: HttpApi, req: ApiRequest) -> Response:
     if not out.token.rules:
         text = "The specified token does not have any rules set"
         raise HttpError(500, text, api.meta(out))
-    from proconsul.domain.acl.translate import translation_steps
+    from proconsul.domain.acl.translate import translate_legacy_rules
 
     try:
-        translated = await api.decoded(translation_steps(out.token.rules))
+        translated = await compute(translate_legacy_rules, out.token.rules)
         return text_answer(200, translated, api.meta(out))
     except RulesError as error:
         raise HttpError(500, f"Failed to parse legacy rules: {error}", api.meta(out)) from None

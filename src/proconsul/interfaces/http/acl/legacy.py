@@ -5,6 +5,7 @@ A legacy token is identified by its secret. Only the primary datacenter stores l
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -13,8 +14,8 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.errors import ACL_DISABLED, PERMISSION_DENIED, PermissionDeniedError
-from proconsul.domain.golang.decode import body_steps, object_steps
-from proconsul.domain.golang.parse import GoDecodeError, kind_of
+from proconsul.domain.golang.decode import decode_json
+from proconsul.domain.golang.parse import GoDecodeError, kind_of, parse_json
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.acl import views
 from proconsul.interfaces.http.acl.endpoints import asked
@@ -47,7 +48,7 @@ async def _body(api: HttpApi, req: ApiRequest) -> ACL:
     if not req.request.body:
         return default
     try:
-        acl = await api.decoded(body_steps(req.request.body, ACL))
+        acl = await api.decode(partial(decode_json, type_=ACL), req.request.body)
     except GoDecodeError as error:
         raise bad_request(f"Request decode failed: {error}") from None
     return acl if acl.type else replace(acl, type=t.TYPE_CLIENT)
@@ -115,7 +116,7 @@ async def agent_token(api: HttpApi, req: ApiRequest) -> Response:
     if not (await api.agent.access.authorizer(api.token(req))).agent_write(api.config.node_name):
         raise PermissionDeniedError
     try:
-        value = await api.decoded(object_steps(req.request.body))
+        value = await api.decode(parse_json, req.request.body)
     except GoDecodeError as error:
         raise bad_request(f"Request decode failed: {error}") from None
     if not isinstance(value, dict | None):

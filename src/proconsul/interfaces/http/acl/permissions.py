@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from proconsul.domain.acl import identities
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.acl.effective import effective_rights
+from proconsul.domain.acl.effective import effective_permissions
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest
 from proconsul.domain.errors import (
     AclNotFoundError,
@@ -23,7 +24,7 @@ from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
-from proconsul.runtime.scheduler import run_steps
+from proconsul.runtime.workers import compute
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
 
@@ -41,7 +42,9 @@ async def rights(api: HttpApi, req: ApiRequest) -> Response:
     tried = ACLAuthorizationRequest(req.first("resource"), req.first("name"), req.first("access"))
     allows = api.config.default_policy_allows
     try:
-        rules, trial = await run_steps(effective_rights(policies, tried, default_allow=allows))
+        rules, trial = await compute(
+            partial(effective_permissions, policies, tried, default_allow=allows)
+        )
     except DomainError as error:
         raise refused(str(error)) from None
     view = {
@@ -89,7 +92,6 @@ async def _policies(
     ids = [link.id for link in token.roles or ()]
     found = await api.agent.rpc(read_roles, r.ACLRoleBatchGetRequest(role_ids=ids, **options))
     roles = found.roles or ()
-    ids = await run_steps(identities.linked_policies(token, roles))
+    ids = identities.linked_policies(token, roles)
     out = await api.agent.rpc(read_policies, r.ACLPolicyBatchGetRequest(policy_ids=ids, **options))
-    valid = identities.valid_policies(token, roles, out.policies or (), options["datacenter"])
-    return await run_steps(valid)
+    return identities.valid_policies(token, roles, out.policies or (), options["datacenter"])

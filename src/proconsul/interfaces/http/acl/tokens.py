@@ -16,8 +16,8 @@ from proconsul.domain.acl.enforce import (
     answers,
 )
 from proconsul.domain.errors import DomainError
-from proconsul.domain.golang.decode import struct_steps
-from proconsul.domain.golang.parse import GoDecodeError, json_steps
+from proconsul.domain.golang.decode import decode_struct
+from proconsul.domain.golang.parse import GoDecodeError, parse_json
 from proconsul.interfaces.http.acl import views
 from proconsul.interfaces.http.acl.endpoints import (
     asked,
@@ -32,7 +32,6 @@ from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
-from proconsul.util.steps import Steps
 
 
 async def tokens(api: HttpApi, req: ApiRequest) -> Response:
@@ -160,7 +159,7 @@ REQUESTS_MAX = 64
 async def authorize(api: HttpApi, req: ApiRequest) -> Response:
     """Answers for this datacenter itself and asks the servers of other datacenters for theirs."""
     try:
-        requests = await api.decoded(_requests(req.request.body))
+        requests = await api.decode(_requests, req.request.body)
     except GoDecodeError as error:
         raise refused(f"Failed to decode request body: {error}") from None
     datacenter = req.first("dc") or api.config.datacenter
@@ -180,8 +179,8 @@ async def authorize(api: HttpApi, req: ApiRequest) -> Response:
     return api.json(req, [_view(answer) for answer in found or ()])
 
 
-def _requests(body: bytes) -> Steps[list[ACLAuthorizationRequest]]:
-    raw = yield from json_steps(body)
+def _requests(body: bytes) -> list[ACLAuthorizationRequest]:
+    raw = parse_json(body)
     if not isinstance(raw, list | None):
         kind = "object" if isinstance(raw, dict) else type(raw).__name__
         raise GoDecodeError(
@@ -189,11 +188,7 @@ def _requests(body: bytes) -> Steps[list[ACLAuthorizationRequest]]:
         )
     if len(raw or ()) > REQUESTS_MAX:
         raise refused(f"Refusing to process more than {REQUESTS_MAX} authorizations at once")
-    requests = []
-    for item in raw or ():
-        request = yield from struct_steps(item, ACLAuthorizationRequest)
-        requests.append(request)
-    return requests
+    return [decode_struct(item, ACLAuthorizationRequest) for item in raw or ()]
 
 
 def _view(answer: ACLAuthorizationResponse) -> dict[str, Any]:

@@ -12,13 +12,12 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.acl.requests import ACLBootstrapRequest, ACLReplicationStatus
 from proconsul.domain.base import NIL, bytes_of, is_nil, raw_bytes
-from proconsul.domain.golang.decode import object_steps, struct_steps
-from proconsul.domain.golang.parse import GoDecodeError, kind_of
+from proconsul.domain.golang.decode import decode_struct
+from proconsul.domain.golang.parse import GoDecodeError, kind_of, parse_json
 from proconsul.interfaces.http.views import plain
 from proconsul.util.errors import WireError
 from proconsul.util.goduration import format_duration_ns
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import Steps
 from proconsul.wire.gotime import (
     ZERO_TIME_NS,
     decode_time,
@@ -175,13 +174,11 @@ def _time(raw: Raw) -> str:
 # --- bodies
 
 
-def read_token(body: bytes) -> Steps[t.ACLToken]:
+def read_token(body: bytes) -> t.ACLToken:
     """Decodes the body of a request that writes a token. Raises `GoDecodeError`."""
-    value = yield from _object(
-        body, "struct { ExpirationTTL interface {}; Hash string; *structs.Alias }"
-    )
+    value = _object(body, "struct { ExpirationTTL interface {}; Hash string; *structs.Alias }")
     expires, created = value.pop("expirationtime", None), value.pop("createtime", None)
-    row = yield from struct_steps(_without_hash(value), t.ACLToken)
+    row = decode_struct(_without_hash(value), t.ACLToken)
     return replace(
         row,
         raw_expiration_time=_raw_time(expires, "ExpirationTime"),
@@ -189,26 +186,26 @@ def read_token(body: bytes) -> Steps[t.ACLToken]:
     )
 
 
-def read_policy(body: bytes) -> Steps[t.ACLPolicy]:
+def read_policy(body: bytes) -> t.ACLPolicy:
     """Decodes the body of a request that writes a policy. Raises `GoDecodeError`."""
-    value = yield from _object(body, _ALIASED)
-    return (yield from struct_steps(_without_hash(value), t.ACLPolicy))
+    value = _object(body, _ALIASED)
+    return decode_struct(_without_hash(value), t.ACLPolicy)
 
 
-def read_bootstrap(body: bytes) -> Steps[ACLBootstrapRequest]:
+def read_bootstrap(body: bytes) -> ACLBootstrapRequest:
     """Decodes the body of a bootstrap request, which may be empty."""
-    value = (yield from object_steps(body)) if body else None
-    return (yield from struct_steps(value, ACLBootstrapRequest))
+    value = parse_json(body) if body else None
+    return decode_struct(value, ACLBootstrapRequest)
 
 
-def read_role(body: bytes) -> Steps[t.ACLRole]:
+def read_role(body: bytes) -> t.ACLRole:
     """Decodes the body of a request that writes a role. Raises `GoDecodeError`."""
-    value = yield from _object(body, _ALIASED)
-    return (yield from struct_steps(_without_hash(value), t.ACLRole))
+    value = _object(body, _ALIASED)
+    return decode_struct(_without_hash(value), t.ACLRole)
 
 
-def _object(body: bytes, type_: str) -> Steps[dict[str, Any]]:
-    value = yield from object_steps(body)
+def _object(body: bytes, type_: str) -> dict[str, Any]:
+    value = parse_json(body)
     if value is None:
         return {}
     if not isinstance(value, dict):
