@@ -5,9 +5,6 @@ The tests count comparisons, steps and allocated bytes instead of time.
 
 from __future__ import annotations
 
-import pytest
-
-from proconsul.diagnostics.inventory.service_rows import ServiceRow, differ
 from proconsul.domain.acl.types import ACLServiceIdentity
 from proconsul.domain.golang.json import free_form, to_json
 from proconsul.interfaces.http.json_body import Rows, free_form_tree, long_json
@@ -43,13 +40,3 @@ def test_the_datacenters_of_a_repeated_identity_are_sorted_once() -> None:
     merged = service_identities([ACLServiceIdentity("web", [name]) for name in names], "token")
     assert Counted.comparisons < 20 * len(names)
     assert merged == [ACLServiceIdentity("web", sorted(names))]
-
-
-@pytest.mark.parametrize(("count", "differs"), [(2047, True), (2048, False), (2049, True)])
-def test_lists_of_services_with_many_tags_are_compared_to_their_ends(
-    count: int, differs: bool
-) -> None:
-    def rows(tags: int) -> dict[str, ServiceRow]:
-        return {"web": ServiceRow("web", "", False, list(map(str, range(tags))), {})}
-
-    assert run_to_completion(differ(rows(2048), rows(count))) is differs

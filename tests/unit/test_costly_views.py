@@ -14,21 +14,13 @@ from http_fake_agent import FakeAgent
 from proconsul.agent.access import Access
 from proconsul.agent.events import UserEvent, UserEvents
 from proconsul.agent.services.local import LocalState
-from proconsul.diagnostics.explanation import instances, source
-from proconsul.diagnostics.explanation.report import Hop
-from proconsul.diagnostics.inventory.facts import Datacenter, Estate
 from proconsul.diagnostics.inventory.service_list import Listing
-from proconsul.diagnostics.inventory.service_rows import ServiceRow, merged, summarised
-from proconsul.diagnostics.inventory.situation import Loss
-from proconsul.diagnostics.inventory.what_if import what_if
+from proconsul.diagnostics.inventory.service_rows import ServiceRow
 from proconsul.domain import catalog as c
 from proconsul.domain import gateways
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import AllowAll
-from proconsul.domain.operator import RaftServer
-from proconsul.domain.prepared_query import PreparedQuery, ServiceQuery
-from proconsul.interfaces.dns import parents
 from proconsul.interfaces.http import catalog_rows
 from proconsul.interfaces.http.api import complete
 from proconsul.interfaces.http.json_body import short_json
@@ -42,12 +34,6 @@ LINES_MAX = 12_000
 """The most lines of Python in one step or turn. The rows of each test need several times as many."""
 CHECKS = [c.HealthCheck(check_id=str(number), status=c.PASSING) for number in range(1000)]
 PAIRS = {str(number): "" for number in range(1024)}
-
-
-def sharing_checks(name: str = "web", **fields: Any) -> list[c.CheckServiceNode]:
-    """Returns 64 instances on a node with 1,000 checks."""
-    services = (c.NodeService(id=f"{name}{n}", service=name, **fields) for n in range(64))
-    return [c.CheckServiceNode(c.Node(node="n1"), service, CHECKS) for service in services]
 
 
 def read(agent: Any, path: str) -> tuple[int, Any]:
@@ -161,40 +147,6 @@ def test_the_tags_for_the_filter_of_an_event_are_collected_in_steps() -> None:
     assert run_to_completion(events._meant(event))
 
 
-def test_mesh_why_judges_instances_by_the_number_of_their_checks() -> None:
-    rows = sharing_checks()
-    assert Lines().busiest_step(instances._counted(Hop("", ""), rows, "proxies")) < LINES_MAX
-    assert Lines().busiest_step(source._failing(rows, bool)) < LINES_MAX
-
-
-@pytest.mark.parametrize("rows", [
-    sharing_checks(),
-    sharing_checks("consul"),
-    sharing_checks("gateway", kind=c.MESH_GATEWAY),
-    sharing_checks("proxy", kind=c.CONNECT_PROXY, proxy=c.ConnectProxyConfig(
-        "web", upstreams=[c.Upstream(destination_name="web")])),
-])  # fmt: skip
-def test_what_if_judges_instances_by_the_number_of_their_checks(
-    rows: list[c.CheckServiceNode],
-) -> None:
-    facts = Datacenter("dc1", [RaftServer(node="n1", voter=True)])
-    query = PreparedQuery(name="near", service=ServiceQuery(service="web"))
-    assert Lines().busiest_step(facts.fill(rows, (), [query], ())) < LINES_MAX
-    estate = Estate({"dc1": facts, "dc2": None}, "dc1", AllowAll(), True, [])
-    assert Lines().busiest_step(what_if(estate, Loss(frozenset({"dc2"})))) < LINES_MAX
-
-
-def test_the_tags_of_all_instances_are_sorted_and_merged_in_steps() -> None:
-    tags = [str(number) for number in range(6400)]
-    rows = [
-        c.CheckServiceNode(service=c.NodeService(tags=part)) for part in (tags[:4000], tags[3000:])
-    ]
-    assert len(list(summarised("dc1", rows))) > 100
-    datacenters = [run_to_completion(summarised("dc1", [row])) for row in rows]
-    assert len(list(merged(datacenters))) >= 100
-    assert run_to_completion(merged(datacenters))[0].tags == sorted(tags)
-
-
 def test_a_service_with_many_tags_is_encoded_in_steps() -> None:
     tags = list(map(str, range(2000)))
 
@@ -209,10 +161,3 @@ def test_a_service_with_many_tags_is_encoded_in_steps() -> None:
     assert most > 1000  # a single call of the encoder would be one line
     row = {"Name": "web", "Kind": "", "InMesh": False, "Tags": [*tags]}
     assert answer["Services"] == [row | {"Instances": {"dc1": [1, 0, 0]}}]
-
-
-def test_dns_indexes_the_tags_of_instances_by_the_number_of_their_checks() -> None:
-    lines = Lines()
-    settings: Any = SimpleNamespace(only_passing=False)
-    names = parents.Parents(settings, lines.clock)
-    assert lines.busiest_step(parents._parents(names._tags, sharing_checks())) < LINES_MAX

@@ -14,7 +14,6 @@ from itertools import chain
 from typing import NamedTuple
 
 from proconsul.util.errors import WireError
-from proconsul.util.steps import ROWS_PER_STEP, Steps, mapped, run_to_completion
 
 Name = tuple[bytes, ...]
 """The labels without the root's, in their original case."""
@@ -354,18 +353,6 @@ def encode(
     compress: bool = True,
 ) -> bytes:
     """Returns an encoded message. Raises `WireError` if it is too large."""
-    return run_to_completion(encode_steps(message_id, flags, question, sections, compress=compress))
-
-
-def encode_steps(
-    message_id: int,
-    flags: int,
-    question: Question | None,
-    sections: Sequence[Sequence[Record]],
-    *,
-    compress: bool = True,
-) -> Steps[bytes]:
-    """Does the same as `encode`, in steps. The largest message takes more than 5 ms."""
     answer, authority, additional = sections
     counts = (question is not None, len(answer), len(authority), len(additional))
     out = bytearray(_HEADER.pack(message_id, flags, *counts))
@@ -374,28 +361,25 @@ def encode_steps(
         _put_name(out, question.name, seen, compress=True)
         out += _TYPE_CLASS.pack(question.qtype, question.qclass)
     own = question.name if question is not None else ()
-    for count, record in enumerate(chain(answer, authority, additional), start=1):
+    for record in chain(answer, authority, additional):
         _put_record(out, record, own, seen)
-        if count % ROWS_PER_STEP == 0:
-            yield
     if len(out) > MESSAGE_BYTES_MAX:
         raise WireError(f"DNS message of {len(out)} bytes")
     return bytes(out)
 
 
-def record_sizes(question: Question, records: Iterable[Record]) -> Steps[list[int]]:
+def record_sizes(question: Question, records: Iterable[Record]) -> list[int]:
     """Returns each record's size in the compressed message, even if that message would be too large."""
     out = bytearray(HEADER_BYTES)
     seen: dict[Name, int] = {}
     _put_name(out, question.name, seen, compress=True)
     out += _TYPE_CLASS.pack(question.qtype, question.qclass)
-
-    def size(record: Record) -> int:
+    sizes = []
+    for record in records:
         start = len(out)
         _put_record(out, record, question.name, seen)
-        return len(out) - start
-
-    return mapped(records, size)
+        sizes.append(len(out) - start)
+    return sizes
 
 
 def _put_record(out: bytearray, record: Record, own: Name, seen: dict[Name, int] | None) -> None:

@@ -19,7 +19,6 @@ from proconsul.rpc.table import Call
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.operator.census import CertificateCensus
 from proconsul.testing import virtual_time
-from proconsul.util.steps import run_to_completion
 
 
 def leaf(name: str, ends_s: int = 1000, signer: str = "new") -> held.HeldCertificate:
@@ -89,7 +88,7 @@ def test_a_rotation_is_not_done_while_a_leaf_has_the_old_signer() -> None:
     ]
     agent = held.AgentCertificates("n1", [leaf("web"), leaf("api", 120), leaf("db", 90, "old")])
     inventories = {"dc1": Inventory([agent], roots, "new"), "dc2": None}
-    found = run_to_completion(report(inventories, "dc1", [], datetime.fromtimestamp(100, UTC)))
+    found = report(inventories, "dc1", [], datetime.fromtimestamp(100, UTC))
     assert [(row.name, row.status, row.signed_by) for row in found.certificates] == [
         ("db", "expired", "old"),
         ("api", "ends-soon", "new"),

@@ -136,7 +136,7 @@ def test_shared_work_outlives_a_caller_that_gives_up() -> None:
         async with TaskScope("test") as scope:
             shared, started = SingleFlight.of_task("work", work, scope.spawn, 1), wall()
             with pytest.raises(TimeoutError):
-                await asyncio.wait_for(shared.get(), 2)
+                await asyncio.wait_for(shared, 2)
             assert await shared - started < 1
 
     virtual_time.run(main())

@@ -14,7 +14,7 @@ from proconsul.diagnostics.inventory.service_list import (
     Listing,
     ServiceLists,
 )
-from proconsul.diagnostics.inventory.service_rows import ServiceRow, summarised
+from proconsul.diagnostics.inventory.service_rows import ServiceRow, merged, summarised
 from proconsul.domain import catalog
 from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
 from proconsul.domain.acl.rules import NO_RULES
@@ -23,7 +23,6 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
 from proconsul.testing import virtual_time
-from proconsul.util.steps import run_to_completion
 
 
 def instance(name: str, status: str, **fields: Any) -> catalog.CheckServiceNode:
@@ -57,7 +56,7 @@ class Servers:
 def test_the_checks_of_a_sidecar_count_for_its_instance() -> None:
     proxy = catalog.ConnectProxyConfig("api", "api")
     sidecar = instance("proxy", "critical", kind=catalog.CONNECT_PROXY, proxy=proxy)
-    rows = run_to_completion(summarised("dc1", [sidecar, instance("api", "passing", tags=["v1"])]))
+    rows = summarised("dc1", [sidecar, instance("api", "passing", tags=["v1"])])
     assert rows == {"api": ServiceRow("api", "", True, ["v1"], {"dc1": (0, 0, 1)})}
 
 
@@ -114,3 +113,8 @@ def test_invented_tokens_leave_room_for_those_with_rights() -> None:
             assert (await servers.next()).datacenters
 
     virtual_time.run(scenario())
+
+
+def test_the_tags_of_all_datacenters_are_merged() -> None:
+    rows = [summarised(tags, [instance("api", "passing", tags=[*tags])]) for tags in ("cb", "ba")]
+    assert [row.tags for row in merged(rows)] == [["a", "b", "c"]]

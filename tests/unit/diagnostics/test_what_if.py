@@ -16,7 +16,7 @@ from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.intention import Intention
 from proconsul.domain.operator import RaftServer
-from proconsul.util.steps import run_to_completion
+from proconsul.runtime.scheduler import OverBudgetError
 
 NAMES = ("dc1", "dc2", "dc3")
 
@@ -45,7 +45,7 @@ class Federation:
         service = catalog.NodeService(id=name, service=name, **fields)
         check = catalog.HealthCheck(check_id=catalog.SERF_CHECK_ID, status=status)
         row = catalog.CheckServiceNode(catalog.Node(node=node), service, [check])
-        run_to_completion(self.facts[dc].fill([row], (), (), ()))
+        self.facts[dc].fill([row], (), (), ())
 
     def service(self, dc: str, name: str, *upstreams: catalog.Upstream, node: str = "n1") -> None:
         self.register(dc, name, node)
@@ -54,9 +54,7 @@ class Federation:
 
     def configure(self, kind: str, name: str, **fields: Any) -> None:
         for facts in self.facts.values():
-            run_to_completion(
-                facts.fill((), [from_map({"Kind": kind, "Name": name, **fields})], (), ())
-            )
+            facts.fill((), [from_map({"Kind": kind, "Name": name, **fields})], (), ())
 
     def fail_over(self, **target: Any) -> None:
         self.configure("service-resolver", "api", Failover={"*": target})
@@ -64,11 +62,11 @@ class Federation:
     def intend(self, source: str, destination: str, action: str) -> None:
         rule = Intention("", "", "default", source, "default", destination, action=action)
         for facts in self.facts.values():
-            run_to_completion(facts.fill((), (), (), [rule]))
+            facts.fill((), (), (), [rule])
 
     def without(self, **lost: str) -> Prediction:
         loss = Loss(**{kind: frozenset(names.split()) for kind, names in lost.items()})
-        return run_to_completion(what_if(self.estate, loss))
+        return what_if(self.estate, loss)
 
     def routes_without(self, **lost: str) -> list[tuple[str, str, str]]:
         return [
@@ -154,7 +152,7 @@ def test_a_lost_datacenter_still_counts_among_the_nearest_of_a_template(
         template=q.QueryTemplateOptions(q.NAME_PREFIX_MATCH),
         service=q.ServiceQuery("${name.suffix}", q.QueryDatacenterOptions(nearest)),
     )
-    run_to_completion(federation.facts["dc3"].fill((), (), [query], ()))
+    federation.facts["dc3"].fill((), (), [query], ())
     assert ("geo-api", *expected) in federation.routes_without(datacenters="dc1")
 
 
@@ -188,7 +186,7 @@ def test_calls_name_the_intention_of_the_highest_precedence(federation: Federati
     federation.fail_over(Datacenters=["dc3", "dc2"])
     federation.intend("web", "*", "allow")
     federation.intend("*", "api", "deny")
-    (call,) = run_to_completion(calls(federation.estate, "api")).calls
+    (call,) = calls(federation.estate, "api").calls
     assert [target.role for target in call.targets] == ["used", "skipped", "standby"]
     assert {(t.decision, t.intention and t.intention.source) for t in call.targets} == {
         ("deny", "*")
@@ -205,3 +203,10 @@ def test_calls_fail_over_if_the_service_behind_a_terminating_gateway_is_lost(
     federation.configure("terminating-gateway", "exit", Services=[{"Name": "db"}])
     federation.configure("service-resolver", "db", Failover={"*": {"Datacenters": ["dc2"]}})
     assert federation.routes_without(servers="dc1/s3") == [("job", "fails-over", "dc2")]
+
+
+def test_a_report_stops_when_its_time_is_used_up(federation: Federation) -> None:
+    estate = federation.estate
+    estate.budget_s = 0
+    with pytest.raises(OverBudgetError):
+        calls(estate)

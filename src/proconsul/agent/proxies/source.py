@@ -46,7 +46,7 @@ log = logging.getLogger("proconsul.proxycfg")
 
 PAUSE_S = 0.005
 """The least time between two snapshots of a proxy. Answers that come meanwhile make one snapshot."""
-SMALL_SNAPSHOT_BYTES = 32 * 1024
+SMALL_SNAPSHOT_BYTES = 16 * 1024
 """The resources of a larger snapshot are built on a thread. It has hundreds of endpoints or intentions."""
 RIGHTS_S = 300.0
 """A token is checked again after this time even if nothing changes: it may have been revoked."""

@@ -13,10 +13,9 @@ from proconsul.diagnostics.explanation.judge import judge
 from proconsul.diagnostics.explanation.report import Report
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.table import Method, QueryT
-from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.workers import compute
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import Steps
 
 T = TypeVar("T")
 
@@ -30,9 +29,7 @@ async def explain(facts: Facts, token: str, rpc: RpcCaller) -> Report:
     return await collect(judge, facts, token, rpc)
 
 
-async def collect(
-    decide: Callable[[Facts], Steps[T]], facts: Facts, token: str, rpc: RpcCaller
-) -> T:
+async def collect(decide: Callable[[Facts], T], facts: Facts, token: str, rpc: RpcCaller) -> T:
     """Repeats `decide` until it lacks no facts. The questions of one round are asked together."""
 
     async def ask(key: str, method: Method[QueryT], request: QueryT) -> None:
@@ -46,7 +43,7 @@ async def collect(
             fact = Fact(error=str(error) or type(error).__name__)
         facts.known[key] = fact
 
-    report = await run_steps(decide(facts))
+    report = await compute(decide, facts)
     for _ in range(ROUNDS_MAX):
         missing, facts.missing = facts.missing, {}
         if not missing:
@@ -57,5 +54,5 @@ async def collect(
                 tasks.append(scope.spawn(method.name, ask(key, method, request)))
                 await asyncio.sleep(0)  # a server answers its own agent without a pause
             await asyncio.wait(tasks)
-        report = await run_steps(decide(facts))
+        report = await compute(decide, facts)
     return report

@@ -10,23 +10,17 @@ from proconsul.domain import catalog
 from proconsul.domain.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh_rules import first_gateways, health_of
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
-from proconsul.domain.row_bytes import checks_cost
 from proconsul.rpc import methods
 from proconsul.util.address import host_port
-from proconsul.util.steps import Steps, chosen_by_cost
 
 Rows = Sequence[catalog.CheckServiceNode]
 
 _REPAIR = "Repair what the checks report, or start another instance."
 
 
-def first_lines(rows: Rows, *, wan: bool = False) -> Steps[list[str]]:
+def first_lines(rows: Rows, *, wan: bool = False) -> list[str]:
     """Returns a line for each of the first instances, as many as a hop shows."""
-    lines = []
-    for row in rows[:DETAILS_MAX]:
-        lines.append(_described(row, wan=wan))
-        yield
-    return lines
+    return [_described(row, wan=wan) for row in rows[:DETAILS_MAX]]
 
 
 def _described(row: catalog.CheckServiceNode, *, wan: bool) -> str:
@@ -40,7 +34,7 @@ def _described(row: catalog.CheckServiceNode, *, wan: bool) -> str:
     return f"{row.service.id} on {row.node.node} at {address}: {checks or 'passing'}"
 
 
-def gateway_hops(facts: Facts, target: DiscoveryTarget) -> Steps[list[Hop]]:
+def gateway_hops(facts: Facts, target: DiscoveryTarget) -> list[Hop]:
     """Returns the hops between the datacenters of the source and of the target."""
     here, there = facts.call.datacenter, target.datacenter
     if here == there:
@@ -55,11 +49,11 @@ def gateway_hops(facts: Facts, target: DiscoveryTarget) -> Steps[list[Hop]]:
     if not first:
         return [_direct(facts, target, rows)]
     if first == here:  # gateways know each other only from the federation states
-        local = yield from _catalog_gateways(facts, Hop("local-gateway", here))
-        return [local, (yield from _gateways(facts, remote, rows, is_behind_gateway=True))]
+        local = _catalog_gateways(facts, Hop("local-gateway", here))
+        return [local, _gateways(facts, remote, rows, is_behind_gateway=True)]
     if rows:
-        return [(yield from _gateways(facts, remote, rows))]
-    return [(yield from _catalog_gateways(facts, remote))]
+        return [_gateways(facts, remote, rows)]
+    return [_catalog_gateways(facts, remote)]
 
 
 def _direct(facts: Facts, target: DiscoveryTarget, gateways: Rows) -> Hop:
@@ -76,24 +70,24 @@ def _direct(facts: Facts, target: DiscoveryTarget, gateways: Rows) -> Hop:
     )
 
 
-def _catalog_gateways(facts: Facts, hop: Hop) -> Steps[Hop]:
+def _catalog_gateways(facts: Facts, hop: Hop) -> Hop:
     request = ServiceDumpRequest(
         datacenter=hop.datacenter, service_kind=catalog.MESH_GATEWAY, use_service_kind=True
     )
     found = facts.get(methods.INTERNAL_SERVICE_DUMP, request)
     if found.error:
         return found.unanswered(hop)
-    return (yield from _gateways(facts, hop, found.answer.nodes or ()))
+    return _gateways(facts, hop, found.answer.nodes or ())
 
 
-def _gateways(facts: Facts, hop: Hop, rows: Rows, *, is_behind_gateway: bool = False) -> Steps[Hop]:
+def _gateways(facts: Facts, hop: Hop, rows: Rows, *, is_behind_gateway: bool = False) -> Hop:
     if not rows:
         remedy = "Start one there with `proconsul connect envoy -gateway=mesh -register`."
         return facts.absent(
             hop, "no-gateway", f"No mesh gateway of {hop.datacenter} is known.", remedy
         )
     wan = hop.datacenter != facts.call.datacenter
-    hop, healthy = yield from _counted(hop, rows, "mesh gateways", wan=wan)
+    hop, healthy = _counted(hop, rows, "mesh gateways", wan=wan)
     if healthy:
         return hop
     return (
@@ -103,9 +97,7 @@ def _gateways(facts: Facts, hop: Hop, rows: Rows, *, is_behind_gateway: bool = F
     )
 
 
-def destination_hop(
-    facts: Facts, target: DiscoveryTarget, proxies: Fact
-) -> Steps[tuple[Hop, Rows]]:
+def destination_hop(facts: Facts, target: DiscoveryTarget, proxies: Fact) -> tuple[Hop, Rows]:
     """Judges the proxies that accept calls for a target. Also returns the healthy ones."""
     hop, here = Hop("destination", target.datacenter), facts.call.datacenter
     if proxies.error:
@@ -116,7 +108,7 @@ def destination_hop(
     kinds = sorted(
         names.get(kind, "native instances") for kind in {row.service.kind for row in rows}
     )
-    hop, healthy = yield from _counted(
+    hop, healthy = _counted(
         hop,
         rows,
         " and ".join(kinds),
@@ -147,7 +139,7 @@ def _without_proxies(facts: Facts, hop: Hop, target: DiscoveryTarget) -> Hop:
     )
 
 
-def external_hop(facts: Facts, target: DiscoveryTarget) -> Steps[Hop]:
+def external_hop(facts: Facts, target: DiscoveryTarget) -> Hop:
     """Judges the instances behind a terminating gateway."""
     hop, subset = Hop("external-service", target.datacenter), target.subset
     found = facts.instances(target.service, hop.datacenter, connect=False, subset=subset.filter)
@@ -158,11 +150,11 @@ def external_hop(facts: Facts, target: DiscoveryTarget) -> Steps[Hop]:
         return facts.absent(
             hop, "not-registered", reason, "Register one with PUT /v1/catalog/register."
         )
-    hop, healthy = yield from _counted(hop, rows, "instances", only_passing=subset.only_passing)
+    hop, healthy = _counted(hop, rows, "instances", only_passing=subset.only_passing)
     return hop if healthy else _tried_anyway(hop)
 
 
-def instances_hop(facts: Facts, service: str, datacenter: str) -> Steps[Hop]:
+def instances_hop(facts: Facts, service: str, datacenter: str) -> Hop:
     """Judges what a lookup of a service finds, whether or not it is in the mesh."""
     hop, found = Hop("instances", datacenter), facts.instances(service, datacenter, connect=False)
     if found.error:
@@ -170,7 +162,7 @@ def instances_hop(facts: Facts, service: str, datacenter: str) -> Steps[Hop]:
     if not (rows := found.answer.nodes):
         reason = f"{service} is not registered in {datacenter}."
         return facts.absent(hop, "not-registered", reason, "Register it, or name its datacenter.")
-    hop, healthy = yield from _counted(hop, rows, f"instances of {service}")
+    hop, healthy = _counted(hop, rows, f"instances of {service}")
     return hop if healthy else facts.absent(hop, "unhealthy", hop.reason, _REPAIR)
 
 
@@ -185,14 +177,11 @@ def _tried_anyway(hop: Hop) -> Hop:
 
 def _counted(
     hop: Hop, rows: Rows, kind: str, *, wan: bool = False, only_passing: bool = False
-) -> Steps[tuple[Hop, Rows]]:
+) -> tuple[Hop, Rows]:
     """Returns the hop with its instances, failing ones first, and the healthy instances."""
-
-    def is_healthy(row: catalog.CheckServiceNode) -> bool:
-        return health_of(row, only_passing=only_passing)[0]
-
-    healthy = yield from chosen_by_cost(rows, is_healthy, checks_cost)
-    failing = yield from chosen_by_cost(rows, lambda row: not is_healthy(row), checks_cost)
-    lines = yield from first_lines([*failing[:DETAILS_MAX], *healthy[:DETAILS_MAX]], wan=wan)
+    healthy, failing = list[catalog.CheckServiceNode](), list[catalog.CheckServiceNode]()
+    for row in rows:
+        (healthy if health_of(row, only_passing=only_passing)[0] else failing).append(row)
+    lines = first_lines([*failing[:DETAILS_MAX], *healthy[:DETAILS_MAX]], wan=wan)
     hop = hop.works(f"{len(healthy)} of {len(rows)} {kind} are healthy.")
     return hop.with_details(lines, len(rows)), healthy

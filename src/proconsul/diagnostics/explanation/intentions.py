@@ -16,13 +16,12 @@ from proconsul.domain.intention_permissions import IntentionHTTPPermission, Inte
 from proconsul.domain.mesh_rules import grant_of
 from proconsul.envoy.settings import Settings
 from proconsul.rpc import methods
-from proconsul.util.steps import Steps, chosen, mapped
 
 _NO_JWT = ", because proconsul cannot verify a JWT"
 _EVERY_REQUEST = (None, IntentionHTTPPermission(), IntentionHTTPPermission(path_prefix="/"))
 
 
-def intention_hop(facts: Facts, service: str, datacenter: str, proxies: Rows) -> Steps[Hop]:
+def intention_hop(facts: Facts, service: str, datacenter: str, proxies: Rows) -> Hop:
     """Judges by the copy of the intentions in `datacenter`. `proxies` are those that enforce them."""
     hop, source = Hop("intention", datacenter), facts.call.source
     entry = mesh_requests.IntentionMatchEntry(ixn.DEFAULT_NAMESPACE, service)
@@ -33,10 +32,11 @@ def intention_hop(facts: Facts, service: str, datacenter: str, proxies: Rows) ->
     )
     if found.error:
         return found.unanswered(hop, f'intentions:read on the service "{service}"')
-    matching = yield from chosen(
-        found.answer.matches[0] or (),
-        lambda intention: ixn.decides(intention, ixn.DEFAULT_NAMESPACE, source) is not None,
-    )
+    matching = [
+        intention
+        for intention in found.answer.matches[0] or ()
+        if ixn.decides(intention, ixn.DEFAULT_NAMESPACE, source) is not None
+    ]
     remedy = f"Allow it with `proconsul intention create -replace -allow {source} {service}`."
     if not matching:
         return _by_default(facts, hop, service, remedy)
@@ -49,10 +49,8 @@ def intention_hop(facts: Facts, service: str, datacenter: str, proxies: Rows) ->
         return hop.works(f"{name} allows the call.")
     if grant is False:
         return hop.fails("denied", f"{name} denies the call.", remedy)
-    hop = yield from _by_permissions(hop, name, grant)
-    return (
-        hop if hop.verdict is Verdict.FAILS else (yield from _if_http(facts, hop, service, proxies))
-    )
+    hop = _by_permissions(hop, name, grant)
+    return hop if hop.verdict is Verdict.FAILS else _if_http(facts, hop, service, proxies)
 
 
 def _by_default(facts: Facts, hop: Hop, service: str, remedy: str) -> Hop:
@@ -79,13 +77,12 @@ def _by_default(facts: Facts, hop: Hop, service: str, remedy: str) -> Hop:
     return hop.fails("denied-by-default", reason, remedy)
 
 
-def _by_permissions(hop: Hop, name: str, grant: Sequence[IntentionPermission]) -> Steps[Hop]:
+def _by_permissions(hop: Hop, name: str, grant: Sequence[IntentionPermission]) -> Hop:
     effective = []
     for permission in (*grant, IntentionPermission(action=ixn.DENY)):
         effective.append(permission)
         if permission.http in _EVERY_REQUEST:
             break
-        yield
     lines = [
         f"{rule.action} {conditions(rule.http)}" + (_NO_JWT if rule.jwt else "")
         for rule in effective[:DETAILS_MAX]
@@ -103,16 +100,14 @@ def _by_permissions(hop: Hop, name: str, grant: Sequence[IntentionPermission]) -
             )
 
 
-def _if_http(facts: Facts, hop: Hop, service: str, proxies: Rows) -> Steps[Hop]:
+def _if_http(facts: Facts, hop: Hop, service: str, proxies: Rows) -> Hop:
     """Permissions deny all connections to a proxy that does not see requests."""
     request = mesh_requests.ServiceConfigRequest(name=service, datacenter=hop.datacenter)
     found = facts.get(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, request)
     if found.error:
         return found.unanswered(hop, f'service:read on "{service}"')
     central = Settings(found.answer.proxy_config).text("protocol").lower()
-    protocols = set((yield from mapped(proxies, lambda row: _protocol(row.service, central)))) or {
-        central
-    }
+    protocols = {_protocol(row.service, central) for row in proxies} or {central}
     if protocols.issubset(HTTP_PROTOCOLS):
         return hop
     judged = hop.fails if protocols.isdisjoint(HTTP_PROTOCOLS) else hop.depends

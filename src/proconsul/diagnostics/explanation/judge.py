@@ -33,7 +33,6 @@ from proconsul.domain.mesh_rules import (
 )
 from proconsul.domain.prepared_query import PreparedQueryExecuteRequest
 from proconsul.rpc import methods
-from proconsul.util.steps import Steps
 
 PATHS_MAX = 64
 """Limits the questions to the servers, and the size of the report."""
@@ -56,18 +55,16 @@ class _Leg(NamedTuple):
     is_last_resort: bool = False
 
 
-def judge(facts: Facts) -> Steps[Report]:
+def judge(facts: Facts) -> Report:
     """Returns the report. It is final if no question was added to `facts.missing`."""
     call, paths, verdicts, problems = facts.call, list[Path](), [], list[Hop]()
-    found = yield from entrances(facts)
-    for branch in _limited(facts, found):
-        verdict, own = yield from _follow(facts, branch)
+    for branch in _limited(facts, entrances(facts)):
+        verdict, own = _follow(facts, branch)
         verdicts.append(verdict)
         paths += own
         if verdict is not Verdict.WORKS:
             used = (hop for path in own if path.role == "used" for hop in path.hops)
             problems += [hop for hop in used if hop.verdict is verdict]
-        yield
     verdict = mixed(verdicts)
     problem = min(problems, key=lambda hop: hop.verdict is not verdict, default=None)
     return Report(call.source, call.destination, call.datacenter, verdict, problem, tuple(paths))
@@ -157,14 +154,12 @@ def _of_query(facts: Facts, source: Hop, overrides: DiscoveryChainRequest) -> _B
     return _Branch((source, hop), [target], Fact(result))
 
 
-def _follow(facts: Facts, branch: _Branch) -> Steps[tuple[Verdict, list[Path]]]:
+def _follow(facts: Facts, branch: _Branch) -> tuple[Verdict, list[Path]]:
     """Returns the verdict of a branch, and a path for each of its targets."""
     if not branch.targets:
         return _all(branch.hops), [Path(facts.call.destination, _all(branch.hops), branch.hops)]
-    paths, outcomes, is_taken, legs = [], set(), False, []
-    for target in branch.targets:
-        leg = yield from _target_hops(facts, target, branch.query_result)
-        legs.append(leg)
+    paths, outcomes, is_taken = [], set(), False
+    legs = [_target_hops(facts, target, branch.query_result) for target in branch.targets]
     has_healthy = any(
         _all(leg.connecting) is not Verdict.FAILS and not leg.is_last_resort for leg in legs
     )
@@ -176,7 +171,6 @@ def _follow(facts: Facts, branch: _Branch) -> Steps[tuple[Verdict, list[Path]]]:
             is_taken = _all(connecting) is Verdict.WORKS
         hops = (*branch.hops, *connecting, *serving)
         paths.append(Path(_name(target), _all(hops), hops, role))
-        yield
     if not outcomes:
         paths[0] = replace(paths[0], role="used")
     if not is_taken:
@@ -185,25 +179,23 @@ def _follow(facts: Facts, branch: _Branch) -> Steps[tuple[Verdict, list[Path]]]:
     return worst((_all(branch.hops), outcome)), paths
 
 
-def _target_hops(
-    facts: Facts, target: chains.DiscoveryTarget, query_result: Fact | None
-) -> Steps[_Leg]:
+def _target_hops(facts: Facts, target: chains.DiscoveryTarget, query_result: Fact | None) -> _Leg:
     name, here, there = target.service, facts.call.datacenter, target.datacenter
-    connecting = yield from gateway_hops(facts, target)
+    connecting = gateway_hops(facts, target)
     if there != here:
         answers = datacenter_hop(facts, there)
         connecting = [answers] if answers.verdict is Verdict.FAILS else [*connecting, answers]
         if answers.verdict is not Verdict.WORKS:  # intentions are replicated, so our copy will do
-            return _Leg(connecting, [(yield from intention_hop(facts, name, here, ()))])
+            return _Leg(connecting, [intention_hop(facts, name, here, ())])
     proxies = query_result or facts.instances(
         name, there, connect=True, subset=target.subset.filter
     )
-    destination, healthy = yield from destination_hop(facts, target, proxies)
-    connecting += [destination, (yield from certificates_hop(facts, there))]
-    serving = [(yield from intention_hop(facts, name, there, healthy))]
+    destination, healthy = destination_hop(facts, target, proxies)
+    connecting += [destination, certificates_hop(facts, there)]
+    serving = [intention_hop(facts, name, there, healthy)]
     if not any(map(is_terminating, healthy)):
         return _Leg(connecting, serving)
-    behind = yield from external_hop(facts, target)
+    behind = external_hop(facts, target)
     is_failing = behind.cause in ("not-registered", "unhealthy")
     if is_failing and not all(map(is_terminating, healthy)):  # the other proxies get all calls
         return _Leg(connecting, serving)

@@ -12,11 +12,9 @@ from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, shortened
 from proconsul.domain import catalog
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
 from proconsul.domain.options import ServiceSpecificRequest
-from proconsul.domain.row_bytes import checks_cost
 from proconsul.envoy.settings import Settings
 from proconsul.rpc import methods
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps, chosen, chosen_by_cost
 
 
 class Entrance(NamedTuple):
@@ -27,7 +25,7 @@ class Entrance(NamedTuple):
     is_query: bool = False
 
 
-def entrances(facts: Facts) -> Steps[list[Entrance]]:
+def entrances(facts: Facts) -> list[Entrance]:
     """Returns at least one entrance."""
     name, hop = facts.call.source, Hop("source", facts.call.datacenter)
     proxies = facts.instances(name, hop.datacenter, connect=True)
@@ -35,16 +33,14 @@ def entrances(facts: Facts) -> Steps[list[Entrance]]:
     if proxies.error or plain.error:
         return [Entrance((proxies if proxies.error else plain).unanswered(hop))]
     rows = [*(proxies.answer.nodes or ()), *(plain.answer.nodes or ())]
-    if gateways := (
-        yield from chosen(rows, lambda row: row.service.kind == catalog.INGRESS_GATEWAY)
-    ):
-        return [(yield from _of_ingress(facts, hop, gateways))]
-    sidecars = yield from chosen(
-        proxies.answer.nodes or (), lambda row: row.service.kind == catalog.CONNECT_PROXY
-    )
+    if gateways := [row for row in rows if row.service.kind == catalog.INGRESS_GATEWAY]:
+        return [_of_ingress(facts, hop, gateways)]
+    sidecars = [
+        row for row in proxies.answer.nodes or () if row.service.kind == catalog.CONNECT_PROXY
+    ]
     if sidecars:
-        return (yield from _of_sidecars(facts, hop, sidecars))
-    if (yield from chosen(rows, lambda row: row.service.connect.native)):
+        return _of_sidecars(facts, hop, sidecars)
+    if any(row.service.connect.native for row in rows):
         reason = f"{name} speaks the mesh's TLS itself, so its own code chooses the route."
         return [Entrance(hop.unknown("native", reason, "Use `proconsul intention check`."))]
     if rows:
@@ -55,32 +51,29 @@ def entrances(facts: Facts) -> Steps[list[Entrance]]:
     return [Entrance(facts.absent(hop, "not-registered", reason, remedy))]
 
 
-def _of_sidecars(facts: Facts, hop: Hop, sidecars: Rows) -> Steps[list[Entrance]]:
+def _of_sidecars(facts: Facts, hop: Hop, sidecars: Rows) -> list[Entrance]:
     call, lacking = facts.call, []
     groups: dict[Entrance, list[catalog.CheckServiceNode]] = {}
     for row in sidecars:
-        upstreams = yield from chosen(
-            row.service.proxy.upstreams or (),
-            lambda upstream: (
-                go_lower(upstream.destination_name) == go_lower(call.destination)
-                and call.upstream_datacenter in {"", upstream.datacenter or call.datacenter}
-            ),
-        )
+        upstreams = [
+            upstream
+            for upstream in row.service.proxy.upstreams or ()
+            if go_lower(upstream.destination_name) == go_lower(call.destination)
+            and call.upstream_datacenter in {"", upstream.datacenter or call.datacenter}
+        ]
         for upstream in upstreams:
             groups.setdefault(_of_upstream(hop, row.service.proxy, upstream), []).append(row)
-            yield
         if not upstreams:
             lacking.append(row)
-        yield
-    found = []
-    for entrance, rows in groups.items():
-        found.append(entrance._replace(hop=(yield from _running(facts, entrance.hop, rows))))
-        yield
+    found = [
+        entrance._replace(hop=_running(facts, entrance.hop, rows))
+        for entrance, rows in groups.items()
+    ]
     if lacking:
         wanted = " in ".join(filter(None, (call.destination, call.upstream_datacenter)))
         reason = f"{len(lacking)} of {len(sidecars)} sidecars have no upstream for {wanted}."
         remedy = "Add it to proxy.upstreams of the sidecar, with a local_bind_port."
-        hop = yield from _listed(hop, lacking)
+        hop = _listed(hop, lacking)
         found.append(Entrance(hop.fails("no-upstream", reason, remedy)))
     return found
 
@@ -97,16 +90,17 @@ def _of_upstream(
     return Entrance(hop, overrides, upstream.destination_type == PREPARED_QUERY)
 
 
-def _of_ingress(facts: Facts, hop: Hop, gateways: Rows) -> Steps[Entrance]:
+def _of_ingress(facts: Facts, hop: Hop, gateways: Rows) -> Entrance:
     name, destination = facts.call.source, facts.call.destination
     request = ServiceSpecificRequest(datacenter=hop.datacenter, service_name=name)
     found = facts.get(methods.CATALOG_GATEWAY_SERVICES, request)
     if found.error:
         return Entrance(found.unanswered(hop, f'service:read on "{name}"'))
-    links = yield from chosen(
-        found.answer.services or (),
-        lambda link: go_lower(link.service.name) == go_lower(destination),
-    )
+    links = [
+        link
+        for link in found.answer.services or ()
+        if go_lower(link.service.name) == go_lower(destination)
+    ]
     if not links:
         reason = f"No listener of the ingress gateway leads to {destination}."
         remedy = "Name it in the ingress-gateway entry. `*` covers only services of the listener's protocol."
@@ -121,39 +115,37 @@ def _of_ingress(facts: Facts, hop: Hop, gateways: Rows) -> Steps[Entrance]:
         for link in links[:DETAILS_MAX]
     )
     hop = hop.works(f"The ingress gateway accepts the call on {shortened(ports)}.")
-    hop = yield from _running(facts, hop, gateways)
+    hop = _running(facts, hop, gateways)
     return Entrance(hop, overrides_of(catalog.Upstream(), hop.datacenter, ""))
 
 
-def _running(facts: Facts, hop: Hop, rows: Rows) -> Steps[Hop]:
+def _running(facts: Facts, hop: Hop, rows: Rows) -> Hop:
     """A proxy makes calls even if its service is critical, so only checks of its port and agent count."""
     of_all = f"of {len(rows)} proxies of {facts.call.source}"
-    down = yield from _failing(rows, lambda check: check.type == "tcp" and bool(check.service_id))
+    down = _failing(rows, lambda check: check.type == "tcp" and bool(check.service_id))
     if down:
-        hop = yield from _listed(hop, down)
+        hop = _listed(hop, down)
         judged = hop.fails if len(down) == len(rows) else hop.depends
         remedy = (
             "Start `proconsul connect envoy`. If it runs, the agent's log says what it waits for."
         )
         return judged("proxy-down", f"{len(down)} {of_all} do not listen.", remedy)
-    if alone := (yield from _failing(rows, lambda check: check.check_id == catalog.SERF_CHECK_ID)):
+    if alone := _failing(rows, lambda check: check.check_id == catalog.SERF_CHECK_ID):
         reason = (
             f"{len(alone)} {of_all} have lost their agent. If they run, their settings are old."
         )
-        hop = yield from _listed(hop, alone)
+        hop = _listed(hop, alone)
         return hop.unknown("agent-down", reason, "Start the agent.")
-    return (yield from _listed(hop, rows))
+    return _listed(hop, rows)
 
 
-def _failing(rows: Rows, counts: Callable[[catalog.HealthCheck], bool]) -> Steps[Rows]:
-    return chosen_by_cost(
-        rows,
-        lambda row: any(
-            check.status == catalog.CRITICAL and counts(check) for check in row.checks or ()
-        ),
-        checks_cost,
-    )
+def _failing(rows: Rows, counts: Callable[[catalog.HealthCheck], bool]) -> Rows:
+    return [
+        row
+        for row in rows
+        if any(check.status == catalog.CRITICAL and counts(check) for check in row.checks or ())
+    ]
 
 
-def _listed(hop: Hop, rows: Rows) -> Steps[Hop]:
-    return hop.with_details((yield from first_lines(rows)), len(rows))
+def _listed(hop: Hop, rows: Rows) -> Hop:
+    return hop.with_details(first_lines(rows), len(rows))

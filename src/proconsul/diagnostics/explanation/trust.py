@@ -14,7 +14,6 @@ from proconsul.domain.errors import NO_PATH_TO_DATACENTER
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.pki.certificates import facts_of
 from proconsul.rpc import methods
-from proconsul.util.steps import Steps
 
 _SECONDARY = "Check primary_datacenter and the replication token of the secondary, and read its leader's log."
 
@@ -41,7 +40,7 @@ def datacenter_hop(facts: Facts, datacenter: str) -> Hop:
     return hop.unknown("datacenter-silent", reason, remedy)
 
 
-def certificates_hop(facts: Facts, datacenter: str) -> Steps[Hop]:
+def certificates_hop(facts: Facts, datacenter: str) -> Hop:
     """Compares the authorities of the source's datacenter and of `datacenter`, which may be the same."""
     sides, lines = [], []
     for name in dict.fromkeys((facts.call.datacenter, datacenter)):
@@ -51,7 +50,7 @@ def certificates_hop(facts: Facts, datacenter: str) -> Steps[Hop]:
         active = next((root for root in found.answer.roots or () if root.active), None)
         if active is None:
             return hop.fails("no-roots", f"{name} has no certificate authority yet.", _SECONDARY)
-        end = yield from _valid_until(active)
+        end = _valid_until(active)
         if end <= facts.now:
             remedy = f"Replace an expired root with `proconsul connect ca set-config`. {_SECONDARY}"
             return hop.fails("expired", f"The authority of {name} expired on {end:%F}.", remedy)
@@ -60,10 +59,9 @@ def certificates_hop(facts: Facts, datacenter: str) -> Steps[Hop]:
     return _compared(Hop("certificates", datacenter, details=tuple(lines)), sides[0], sides[-1])
 
 
-def _valid_until(root: CARoot) -> Steps[datetime]:
+def _valid_until(root: CARoot) -> datetime:
     """A secondary signs with the last intermediate. One with the root's own key is only cross-signed."""
     own = facts_of(root.root_cert)
-    yield
     if root.intermediate_certs:
         signer = facts_of(root.intermediate_certs[-1])
         if signer.subject_key_id != own.subject_key_id:

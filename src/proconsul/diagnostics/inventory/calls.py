@@ -8,7 +8,6 @@ from proconsul.diagnostics.inventory.routes import Route, Routes, source_of
 from proconsul.diagnostics.inventory.situation import Loss, Place, Situation
 from proconsul.domain.base import GoStruct
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps, mapped, ordered
 
 
 class DecidingIntention(GoStruct, frozen=True):
@@ -40,36 +39,33 @@ class CallsReport(GoStruct, frozen=True):
     gaps: list[Gap]
 
 
-def calls(estate: Estate, service: str = "") -> Steps[CallsReport]:
+def calls(estate: Estate, service: str = "") -> CallsReport:
     """Returns all calls, or those from or to `service`."""
-    routes, now, found = Routes(estate.datacenters), Situation(estate, Loss()), dict[Call, None]()
+    routes, now, found = Routes(estate), Situation(estate, Loss()), dict[Call, None]()
     for origin in estate.answered:
-        for route in (yield from routes.of_proxies(origin)):
-            roles = yield from _roles(now, route)
+        for route in routes.of_proxies(origin):
+            roles = _roles(now, route)
             called = {go_lower(route.wanted.name), *(go_lower(place.service) for place in roles)}
-            for source in set((yield from mapped(route.callers, source_of))):
+            for source in set(map(source_of, route.callers)):
                 if not service or go_lower(service) in {go_lower(source), *called}:
-                    targets = yield from _judged(estate, source, roles)
+                    targets = _targets(estate, source, roles)
                     found[Call(source, origin.name, route.wanted.name, route.via, targets)] = None
-                yield
-    rows = yield from ordered(
-        [*found], lambda call: (call.source, call.datacenter, call.destination)
-    )
+    rows = sorted(found, key=lambda call: (call.source, call.datacenter, call.destination))
     return CallsReport(rows, estate.gaps + routes.gaps)
 
 
-def _roles(now: Situation, route: Route) -> Steps[dict[Place, str]]:
+def _roles(now: Situation, route: Route) -> dict[Place, str]:
     roles: dict[Place, str] = {}
     for branch in route.branches:
         for target in branch:
-            place = yield from now.place(route, target)
+            place = now.place(route, target)
             roles.setdefault(place, "skipped" if place.healthy == 0 else "standby")
-        if used := (yield from now.arrival(route, branch)):
+        if used := now.arrival(route, branch):
             roles[used] = "used"
     return roles
 
 
-def _judged(estate: Estate, source: str, roles: dict[Place, str]) -> Steps[tuple[Target, ...]]:
+def _targets(estate: Estate, source: str, roles: dict[Place, str]) -> tuple[Target, ...]:
     def target(place: Place) -> Target:
         decision, rule = estate.decision(source, place.service, place.datacenter)
         shown = (
@@ -85,4 +81,4 @@ def _judged(estate: Estate, source: str, roles: dict[Place, str]) -> Steps[tuple
             shown,
         )
 
-    return tuple((yield from mapped(roles, target)))
+    return tuple(map(target, roles))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import NamedTuple
@@ -19,7 +18,7 @@ from proconsul.domain.connect import CARoot
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.pki.descriptions import describe_certificates
 from proconsul.rpc import methods
-from proconsul.util.steps import Steps, chosen, ordered
+from proconsul.runtime.workers import compute
 from proconsul.wire.gotime import ZERO_TIME_NS, decode_time
 
 HOLDERS_SHOWN_MAX = 16
@@ -100,7 +99,7 @@ async def inventory(inquiry: Inquiry, datacenter: str, *, with_tokens: bool) -> 
         tokens = await inquiry.optional("tokens", methods.ACL_TOKEN_LIST, listing)
     return Inventory(
         agents,
-        await asyncio.to_thread(_authorities, roots),
+        await compute(_authorities, roots),
         held.short_id(roots[0].signing_key_id) if roots else "",
         (tokens and tokens.tokens) or (),
         is_complete,
@@ -135,26 +134,27 @@ def _authorities(roots: Sequence[CARoot]) -> list[held.HeldCertificate]:
 
 def report(
     inventories: Mapping[str, Inventory | None], primary: str, gaps: list[Gap], now: datetime
-) -> Steps[CertificatesReport]:
+) -> CertificatesReport:
     """Joins the inventories. A certificate that is used in several places gets one row."""
     table, rotation = _Table(now), []
     for name, found in inventories.items():
         if found is not None:
-            yield from table.add_inventory(name, found)
+            table.add_inventory(name, found)
             if found.authorities:
-                progress = yield from _rotation(name, found, inventories.get(primary))
-                rotation.append(progress)
-    return CertificatesReport((yield from table.rows()), rotation, gaps)
+                rotation.append(_rotation(name, found, inventories.get(primary)))
+    return CertificatesReport(table.rows(), rotation, gaps)
 
 
-def _rotation(name: str, found: Inventory, primary: Inventory | None) -> Steps[Rotation]:
+def _rotation(name: str, found: Inventory, primary: Inventory | None) -> Rotation:
     root = found.authorities[0].id
     follows = primary.authorities[0].id == root if primary and primary.authorities else None
-    leaves = yield from chosen(
-        (row for agent in found.agents for row in agent.certificates),
-        lambda row: row.kind in {held.LEAF, held.AUTO_ENCRYPT},
-    )
-    renewed = yield from chosen(leaves, lambda row: row.signer_key == found.signing_key)
+    leaves = [
+        row
+        for agent in found.agents
+        for row in agent.certificates
+        if row.kind in {held.LEAF, held.AUTO_ENCRYPT}
+    ]
+    renewed = [row for row in leaves if row.signer_key == found.signing_key]
     done = bool(follows) and found.is_complete and len(renewed) == len(leaves)
     return Rotation(name, root, follows, len(leaves), len(renewed), done)
 
@@ -168,7 +168,7 @@ class _Table:
         self._signers: dict[str, Expiring] = {}
         """CAs by their key, and by their name for certificates that name no key."""
 
-    def add_inventory(self, datacenter: str, found: Inventory) -> Steps[None]:
+    def add_inventory(self, datacenter: str, found: Inventory) -> None:
         signer = next((ca for ca in found.authorities if ca.key == found.signing_key), None)
         for authority in found.authorities:
             self._add(datacenter, authority, is_used=authority in (found.authorities[0], signer))
@@ -178,7 +178,6 @@ class _Table:
                 row.holder_count += 1
                 if row.holder_count <= HOLDERS_SHOWN_MAX:
                     row.holders.append(f"{datacenter}/{agent.node}")
-                yield
         for token in found.tokens:
             if (ends_ns := decode_time(bytes_of(token.raw_expiration_time))) != ZERO_TIME_NS:
                 life_s = decode_time(bytes_of(token.raw_create_time)) // 10**9, ends_ns // 10**9
@@ -186,7 +185,6 @@ class _Table:
                     datacenter,
                     held.HeldCertificate(token.accessor_id, held.TOKEN, token.description, *life_s),
                 )
-            yield
 
     def _add(
         self, datacenter: str, found: held.HeldCertificate, *, is_used: bool = True
@@ -206,12 +204,11 @@ class _Table:
                 row.remedy = _REMEDIES.get(found.kind, _REPLACE_FILES)
         return row
 
-    def rows(self) -> Steps[list[Expiring]]:
+    def rows(self) -> list[Expiring]:
         rows = []
         for found, row in self._rows.values():
             signer = self._signers.get(found.signer_key or found.issuer)
             if signer is not None and signer is not row:
                 row.signed_by, row.issuer = signer.id, signer.name
             rows.append(row)
-            yield
-        return (yield from ordered(rows, lambda row: (row.valid_until, row.id)))
+        return sorted(rows, key=lambda row: (row.valid_until, row.id))

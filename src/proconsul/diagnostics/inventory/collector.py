@@ -13,8 +13,7 @@ from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
 from proconsul.gossip.core.serf.coordinate import Coordinate
 from proconsul.rpc import methods
 from proconsul.rpc.methods import Empty
-from proconsul.runtime.scheduler import run_steps
-from proconsul.util.steps import Steps
+from proconsul.runtime.workers import compute
 
 
 async def collect(inquiry: Inquiry, *, with_servers: bool) -> dict[str, Datacenter | None]:
@@ -32,17 +31,17 @@ async def collect(inquiry: Inquiry, *, with_servers: bool) -> dict[str, Datacent
                 "servers", methods.OPERATOR_RAFT_GET_CONFIGURATION, request
             )
             found.servers = (raft and raft.servers) or ()
-        await run_steps(found.fill(dump.nodes or (), entries, queries or (), intentions or ()))
+        await compute(found.fill, dump.nodes or (), entries, queries or (), intentions or ())
         return found
 
     maps = await inquiry.ask(methods.COORDINATE_LIST_DATACENTERS, Empty())
     datacenters = await inquiry.everywhere(fetch)
     for found in filter(None, datacenters.values()):
-        found.nearest = await run_steps(_nearest(found.name, list(datacenters), maps or ()))
+        found.nearest = await compute(_nearest, found.name, list(datacenters), maps or ())
     return datacenters
 
 
-def _nearest(origin: str, names: list[str], maps: Sequence[DatacenterMap]) -> Steps[list[str]]:
+def _nearest(origin: str, names: list[str], maps: Sequence[DatacenterMap]) -> list[str]:
     """Returns the other datacenters by the median distance between their servers and those of `origin`."""
     positions = {
         area.datacenter: [
@@ -57,5 +56,4 @@ def _nearest(origin: str, names: list[str], maps: Sequence[DatacenterMap]) -> St
         ours, theirs = positions.get(origin, ()), positions.get(name, ())
         known = [here.distance_to(there) for here in ours for there in theirs]
         distances_s[name] = median(known) if known else math.inf
-        yield
     return sorted(set(names) - {origin}, key=lambda name: (distances_s[name], name))

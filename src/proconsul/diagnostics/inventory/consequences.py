@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from proconsul.diagnostics.inventory.facts import Datacenter, Estate
 from proconsul.diagnostics.inventory.situation import Situation
 from proconsul.domain.base import GoStruct
-from proconsul.util.steps import Steps
 
 _MORE_SERVERS = "Run three or five servers, on machines that do not fail together."
 _TEXTS = {
@@ -88,15 +87,14 @@ def changed_quorum(datacenter: Datacenter, now: Situation, then: Situation) -> Q
     )
 
 
-def consequences(estate: Estate, now: Situation, then: Situation) -> Steps[list[Consequence]]:
+def consequences(estate: Estate, now: Situation, then: Situation) -> list[Consequence]:
     """Returns the consequences for the datacenters that remain."""
-    found = []
-    for datacenter in estate.answered:
-        if datacenter.name not in then.loss.datacenters:
-            causes = _causes(estate, datacenter, now, then)
-            found += [Consequence(datacenter.name, cause, *_TEXTS[cause]) for cause in causes]
-        yield
-    return found
+    return [
+        Consequence(datacenter.name, cause, *_TEXTS[cause])
+        for datacenter in estate.answered
+        if datacenter.name not in then.loss.datacenters
+        for cause in _causes(estate, datacenter, now, then)
+    ]
 
 
 def _causes(estate: Estate, here: Datacenter, now: Situation, then: Situation) -> Iterator[str]:

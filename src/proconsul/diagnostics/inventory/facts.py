@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
@@ -16,8 +18,8 @@ from proconsul.domain.gateways import services_behind
 from proconsul.domain.mesh_rules import grant_of
 from proconsul.domain.operator import RaftServer
 from proconsul.domain.prepared_query import PreparedQuery
+from proconsul.runtime.scheduler import OVER_BUDGET, OverBudgetError
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps
 
 Instances = list[catalog.CheckServiceNode]
 
@@ -54,28 +56,24 @@ class Datacenter:
         entries: Sequence[ConfigEntry],
         queries: Sequence[PreparedQuery],
         intentions: Sequence[ixn.Intention],
-    ) -> Steps[None]:
+    ) -> None:
         """Sorts the servers' answers into the tables."""
         for row in instances:
             self._add(row)
-            yield
         for entry in entries:
             self.entries[kind_of(entry), go_lower(entry.name)] = entry
             for link in services_behind(entry):
                 if link.gateway_kind == catalog.TERMINATING_GATEWAY:
                     gateways = self.services.get(go_lower(entry.name), ())
                     self.terminating.setdefault(go_lower(link.service.name), []).extend(gateways)
-            yield
         for query in queries:
             if query.is_template:
                 self.templates[go_lower(query.name)] = query
             else:
                 self.queries[query.id] = self.queries[go_lower(query.name) or query.id] = query
-            yield
         for intention in intentions:
             key = intention.source_name, go_lower(intention.destination_name)
             self.intentions.setdefault(key, []).append(intention)
-            yield
 
     def _add(self, row: catalog.CheckServiceNode) -> None:
         """Gateways and servers are judged again for each route, so their checks are condensed here."""
@@ -106,7 +104,7 @@ class Datacenter:
         return self.proxies.get(name, []) + (gateways if name in self.services else [])
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Estate:
     """All datacenters by name. One that did not answer is None."""
 
@@ -115,6 +113,16 @@ class Estate:
     authorizer: Authorizer
     default_allows: bool
     gaps: list[Gap]
+    budget_s: float = math.inf
+    """The CPU time for a report. Its cost is the product of callers, targets and instances."""
+    _started_s: float | None = None
+
+    def check_budget(self) -> None:
+        """Raises `OverBudgetError` if this thread has used `budget_s` since the first call."""
+        if self._started_s is None:
+            self._started_s = time.thread_time()
+        if time.thread_time() - self._started_s >= self.budget_s:
+            raise OverBudgetError(f"{OVER_BUDGET} ({self.budget_s:g} s)")
 
     @property
     def answered(self) -> list[Datacenter]:
@@ -123,6 +131,7 @@ class Estate:
 
     def decision(self, source: str, service: str, where: str) -> tuple[str, ixn.Intention | None]:
         """Returns `allow`, `deny`, `depends` or `unknown`, and the intention that decides there."""
+        self.check_budget()
         datacenter = self.datacenters.get(where)
         if datacenter is None or not self.authorizer.intention_read(service):
             return "unknown", None

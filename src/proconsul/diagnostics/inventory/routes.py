@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from proconsul.agent.proxies.overrides import PREPARED_QUERY, overrides_of
-from proconsul.diagnostics.inventory.facts import Datacenter, Instances
+from proconsul.diagnostics.inventory.facts import Datacenter, Estate, Instances
 from proconsul.diagnostics.inventory.inquiry import Gap
 from proconsul.domain import catalog
 from proconsul.domain.config_entries.kinds import WILDCARD
@@ -20,7 +20,7 @@ from proconsul.domain.prepared_query import PreparedQuery, ServiceQuery
 from proconsul.domain.query_template import CompiledTemplate, compile_template
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps, mapped
+from proconsul.util.steps import run_to_completion
 
 GAPS_MAX = 64
 
@@ -59,12 +59,12 @@ def source_of(proxy: catalog.CheckServiceNode) -> str:
 class Routes:
     """Finds routes. `gaps` gets those that cannot be followed."""
 
-    def __init__(self, datacenters: dict[str, Datacenter | None]) -> None:
-        self._datacenters = datacenters
+    def __init__(self, estate: Estate) -> None:
+        self._estate = estate
         self._templates: dict[tuple[str, str], CompiledTemplate] = {}
         self.gaps: list[Gap] = []
 
-    def of_proxies(self, origin: Datacenter) -> Steps[list[Route]]:
+    def of_proxies(self, origin: Datacenter) -> list[Route]:
         """Returns the routes of all sidecars and ingress gateways. Equal upstreams share one."""
         callers: dict[Wanted, Instances] = {}
         for row in origin.kinds.get(catalog.CONNECT_PROXY, ()):
@@ -78,15 +78,10 @@ class Routes:
                     overrides.override_protocol,
                 )
                 callers.setdefault(wanted, []).append(row)
-                yield
-            yield
-        routes = yield from self._of_ingress(origin)
-        for wanted, rows in callers.items():
-            route = yield from self.follow(origin, wanted, rows)
-            routes.append(route)
-        return routes
+        routes = [self.follow(origin, wanted, rows) for wanted, rows in callers.items()]
+        return self._of_ingress(origin) + routes
 
-    def _of_ingress(self, origin: Datacenter) -> Steps[list[Route]]:
+    def _of_ingress(self, origin: Datacenter) -> list[Route]:
         routes = {}
         gateways = {row.service.service for row in origin.kinds.get(catalog.INGRESS_GATEWAY, ())}
         for gateway in sorted(gateways):
@@ -98,36 +93,31 @@ class Routes:
                     {*origin.proxies, *origin.terminating} if is_wildcard else {link.service.name}
                 )
                 for name in names - {WILDCARD}:
-                    route = yield from self.follow(origin, Wanted(name, origin.name), rows)
+                    route = self.follow(origin, Wanted(name, origin.name), rows)
                     if not is_wildcard or route.protocol == link.protocol:
                         routes[gateway, name] = route
         return list(routes.values())
 
-    def of_queries(self, origin: Datacenter, services: set[str]) -> Steps[list[Route]]:
+    def of_queries(self, origin: Datacenter, services: set[str]) -> list[Route]:
         """Returns the routes of prepared queries over DNS or HTTP. Templates are tried for `services`."""
-        routes = []
-        names = yield from mapped(origin.queries.values(), lambda query: query.name or query.id)
-        for name in dict.fromkeys(names):
-            route = yield from self.follow(origin, Wanted(name, origin.name, is_query=True), [])
-            routes.append(route)
+        names = dict.fromkeys(query.name or query.id for query in origin.queries.values())
+        routes = [
+            self.follow(origin, Wanted(name, origin.name, is_query=True), []) for name in names
+        ]
         for prefix in origin.templates:
             for service in services:
                 wanted = Wanted(prefix + service, origin.name, is_query=True)
-                route = yield from self.follow(origin, wanted, [])
+                route = self.follow(origin, wanted, [])
                 if route.query is not None and go_lower(route.query.service) == service:
                     routes.append(route)
         return routes
 
-    def follow(self, origin: Datacenter, wanted: Wanted, callers: Instances) -> Steps[Route]:
+    def follow(self, origin: Datacenter, wanted: Wanted, callers: Instances) -> Route:
         """Returns one route. It has no branches if it cannot be followed."""
-        yield
+        self._estate.check_budget()
         route = Route(origin.name, wanted, callers, [])
         try:
-            return (
-                yield from self._by_query(origin, route)
-                if wanted.is_query
-                else _by_chain(origin, route)
-            )
+            return self._by_query(origin, route) if wanted.is_query else _by_chain(origin, route)
         except ProconsulError as error:
             if len(self.gaps) < GAPS_MAX:
                 reason = f"The route to {wanted.name} is unknown: {error}"
@@ -135,9 +125,9 @@ class Routes:
                 self.gaps.append(Gap(origin.name, "incomplete", reason, remedy))
             return route
 
-    def _by_query(self, origin: Datacenter, route: Route) -> Steps[Route]:
-        home = self._datacenters.get(route.wanted.datacenter)
-        query = (yield from self._resolved(home, route.wanted.name)) if home else None
+    def _by_query(self, origin: Datacenter, route: Route) -> Route:
+        home = self._estate.datacenters.get(route.wanted.datacenter)
+        query = self._resolved(home, route.wanted.name) if home else None
         if home is None or query is None:
             raise ProconsulError(f"no such prepared query was seen in {route.wanted.datacenter}")
         entries = (origin.entry(*key) for key in gateway_mode_entries(query.service.service))
@@ -150,18 +140,20 @@ class Routes:
         ]
         return route._replace(branches=[targets], query=query.service)
 
-    def _resolved(self, home: Datacenter, name: str) -> Steps[PreparedQuery | None]:
+    def _resolved(self, home: Datacenter, name: str) -> PreparedQuery | None:
         if query := home.queries.get(go_lower(name)):
             return query
         prefix = max(filter(go_lower(name).startswith, home.templates), key=len, default=None)
         if prefix is None:
             return None
         if (home.name, prefix) not in self._templates:
-            self._templates[home.name, prefix] = yield from compile_template(home.templates[prefix])
-        return (yield from self._templates[home.name, prefix].render(name, ""))
+            self._templates[home.name, prefix] = run_to_completion(
+                compile_template(home.templates[prefix])
+            )
+        return run_to_completion(self._templates[home.name, prefix].render(name, ""))
 
 
-def _by_chain(origin: Datacenter, route: Route) -> Steps[Route]:
+def _by_chain(origin: Datacenter, route: Route) -> Route:
     request = CompileRequest(
         service=route.wanted.name,
         datacenter=route.wanted.datacenter,
@@ -176,9 +168,6 @@ def _by_chain(origin: Datacenter, route: Route) -> Steps[Route]:
     for node in nodes.values():
         reached.update(step.next_node for step in node.routes or ())
         reached.update(split.next_node for split in node.splits or () if split.weight)
-        yield
     resolvers = [node.resolver for key, node in nodes.items() if node.resolver and key in reached]
-    branches = yield from mapped(
-        resolvers, lambda resolver: [targets[key] for key in failover_order(resolver)]
-    )
+    branches = [[targets[key] for key in failover_order(resolver)] for resolver in resolvers]
     return route._replace(branches=branches, protocol=chain.protocol)

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from proconsul.cluster.rate import Signal
 from proconsul.diagnostics.inventory.inquiry import ANSWER_S, FAILURES, PING_S, Inquiry, cause_of
-from proconsul.diagnostics.inventory.service_rows import ServiceRow, differ, merged, summarised
+from proconsul.diagnostics.inventory.service_rows import ServiceRow, merged, summarised
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog import ServiceDump
@@ -22,8 +22,8 @@ from proconsul.domain.errors import RETRY_ELSEWHERE, DomainError
 from proconsul.domain.options import ServiceDumpRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
-from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.workers import compute
 
 FIRST_ANSWER_S = 0.5
 PAUSE_S = 1.0
@@ -116,7 +116,7 @@ class _List:
             self._used_at = self._clock()
         names = sorted(self._contacts)
         version, contacts = self._version, [self._contacts[name] for name in names]
-        rows = await run_steps(merged([self._rows.get(name, {}) for name in names]))
+        rows = await compute(merged, [self._rows.get(name, {}) for name in names])
         return Listing(version, contacts, rows)
 
     async def follow_while_used(self, scope: TaskScope) -> None:
@@ -154,9 +154,8 @@ class _List:
         """Reads the next catalog after `index`. Returns its index and its number of instances."""
         dump = await self._next_dump(name, index)
         self._heard[name] = datetime.now(UTC).replace(microsecond=0)
-        rows = await run_steps(summarised(name, dump.nodes or ()))
-        is_new = await run_steps(differ(self._rows.get(name, {}), rows))
-        if is_new or self._contacts[name].status != "ok":
+        rows = await compute(summarised, name, dump.nodes or ())
+        if rows != self._rows.get(name, {}) or self._contacts[name].status != "ok":
             self._rows[name], self._contacts[name] = rows, Contact(name, "ok")
             self._announce()
         return dump.index, len(dump.nodes or ())

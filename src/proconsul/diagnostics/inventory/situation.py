@@ -12,11 +12,9 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.mesh_rules import first_gateways, health_of, is_terminating
-from proconsul.domain.row_bytes import checks_cost
 from proconsul.server.queries.selection import Selector
-from proconsul.state.catalog_results import tags_cost
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import Steps, chosen, chosen_by_cost
+from proconsul.util.steps import run_to_completion
 
 
 class Loss(NamedTuple):
@@ -96,30 +94,30 @@ class Situation:
         can_leave = self.is_exposed(origin) or other == self._estate.primary
         return origin == other or (can_leave and self.is_exposed(other))
 
-    def arrival(self, route: Route, branch: Sequence[DiscoveryTarget]) -> Steps[Place | None]:
+    def arrival(self, route: Route, branch: Sequence[DiscoveryTarget]) -> Place | None:
         """Returns the place that gets the calls of one branch, or None if they fail."""
         if route.query is not None and not self.can_ask(route.origin, route.wanted.datacenter):
             return None
         for target in branch:
-            place = yield from self.place(route, target)
+            place = self.place(route, target)
             if place.healthy != 0:
                 return place
             # Servers choose the datacenter for a query, whether or not the caller can reach it.
-            if route.query is not None and (yield from self._healthy(route, target)):
+            if route.query is not None and self._healthy(route, target):
                 break
         return None
 
-    def place(self, route: Route, target: DiscoveryTarget) -> Steps[Place]:
+    def place(self, route: Route, target: DiscoveryTarget) -> Place:
         """Counts the instances of a target that the route can use."""
-        healthy = yield from self._healthy(route, target)
+        healthy = self._healthy(route, target)
         if first := first_gateways(target, route.origin):
             passed = map(self._estate.datacenters.get, (first, target.datacenter))
             if not all(self.gateways(datacenter) for datacenter in passed if datacenter):
                 healthy = 0
         return Place(target.service, target.service_subset, target.datacenter, healthy)
 
-    def _healthy(self, route: Route, target: DiscoveryTarget) -> Steps[int | None]:
-        yield
+    def _healthy(self, route: Route, target: DiscoveryTarget) -> int | None:
+        self._estate.check_budget()
         name, query = target.datacenter, route.query
         if name in self.loss.datacenters or name not in self._estate.datacenters:
             return 0
@@ -129,28 +127,23 @@ class Situation:
             return None
         connect = query is None or query.connect or bool(route.callers)
         rows = datacenter.instances(target.service, connect=connect)
-        rows = yield from chosen(rows, lambda row: not self.loss.takes(name, row))
+        rows = [row for row in rows if not self.loss.takes(name, row)]
         is_terminated = connect and any(map(is_terminating, rows))
         behind = datacenter.instances(target.service, connect=False) if is_terminated else []
         behind = [row for row in behind if not self.loss.takes(name, row)]
         if query is not None:
             selector = Selector(query)
-            rows = yield from chosen_by_cost(rows, selector.selects, _selecting_cost)
+            rows = [row for row in rows if selector.selects(row)]
             return len(selector.without_failing_gateways(rows, behind) if is_terminated else rows)
         try:
-            subset = yield from filter_in_steps(target.subset.filter, catalog.CheckServiceNode)
-            rows = yield from subset.rows_in_steps(rows)
-            behind = yield from subset.rows_in_steps(behind)
+            subset = run_to_completion(
+                filter_in_steps(target.subset.filter, catalog.CheckServiceNode)
+            )
+            rows = run_to_completion(subset.rows_in_steps(rows))
+            behind = run_to_completion(subset.rows_in_steps(behind))
         except ProconsulError:  # Consul stores subsets without checking their filters
             return None
         strict = target.subset.only_passing
         if is_terminated and not any(health_of(row, only_passing=strict)[0] for row in behind):
             rows = [row for row in rows if not is_terminating(row)]
-        healthy = yield from chosen_by_cost(
-            rows, lambda row: health_of(row, only_passing=strict)[0], checks_cost
-        )
-        return len(healthy)
-
-
-def _selecting_cost(row: catalog.CheckServiceNode) -> int:
-    return checks_cost(row) + tags_cost(row.service.tags)
+        return sum(health_of(row, only_passing=strict)[0] for row in rows)

@@ -5,8 +5,6 @@ This is a pure function of the collected facts. It uses the compiler and the rul
 
 from __future__ import annotations
 
-from functools import partial
-
 from msgspec.structs import replace
 
 from proconsul.diagnostics.inventory.consequences import (
@@ -24,9 +22,7 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.config_entries.kinds import SERVICE_RESOLVER
 from proconsul.domain.errors import DomainError
 from proconsul.domain.intention import DENY
-from proconsul.domain.row_bytes import checks_cost
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps, chosen_by_cost, mapped, ordered
 
 OUTCOMES = NOWHERE, UNKNOWN, FAILS_OVER, REDUCED = "nowhere", "unknown", "fails-over", "reduced"
 NAMES_SHOWN_MAX = 20
@@ -69,15 +65,15 @@ class Prediction(GoStruct, frozen=True):
     gaps: list[Gap]
 
 
-def what_if(estate: Estate, loss: Loss) -> Steps[Prediction]:
+def what_if(estate: Estate, loss: Loss) -> Prediction:
     """Returns the effects of the loss. Raises `UnknownPartError`."""
     _check_names(estate, loss)
     comparison = _Comparison(estate, loss)
     now, then = comparison.now, comparison.then
-    routes = yield from comparison.changed_routes()
-    services = yield from comparison.changed_services(routes)
+    routes = comparison.changed_routes()
+    services = comparison.changed_services(routes)
     quorums = [found for facts in estate.answered if (found := changed_quorum(facts, now, then))]
-    effects = yield from consequences(estate, now, then)
+    effects = consequences(estate, now, then)
     gaps = estate.gaps + comparison.routes.gaps
     worst = {rows[0].outcome for rows in (routes, services) if rows}
     remaining = estate.datacenters.keys() - loss.datacenters
@@ -129,34 +125,30 @@ class _Comparison:
         self._estate, self._loss = estate, loss
         self._remaining = [facts for facts in estate.answered if facts.name not in loss.datacenters]
         self.now, self.then = Situation(estate, Loss()), Situation(estate, loss)
-        self.routes = Routes(estate.datacenters)
+        self.routes = Routes(estate)
 
-    def changed_routes(self) -> Steps[list[ChangedRoute]]:
-        names = set[str]()
-        for datacenter in self._estate.answered:
-            typical = datacenter.kinds.get(catalog.TYPICAL, ())
-            names.update((yield from mapped(typical, lambda row: go_lower(row.service.service))))
-        names.discard(catalog.CONSUL_SERVICE)
+    def changed_routes(self) -> list[ChangedRoute]:
+        names = {
+            go_lower(row.service.service)
+            for datacenter in self._estate.answered
+            for row in datacenter.kinds.get(catalog.TYPICAL, ())
+        } - {catalog.CONSUL_SERVICE}
         changed: dict[ChangedRoute, None] = {}
         for origin in self._remaining:
-            routes = yield from self.routes.of_proxies(origin)
-            routes += yield from self.routes.of_queries(origin, names)
+            routes = self.routes.of_proxies(origin)
+            routes += self.routes.of_queries(origin, names)
             for route in routes:
                 for branch in route.branches:
-                    before = yield from self.now.arrival(route, branch)
-                    after = yield from self.then.arrival(route, branch)
+                    before = self.now.arrival(route, branch)
+                    after = self.then.arrival(route, branch)
                     if before is not None and before != after:
-                        changed |= dict.fromkeys((yield from self._affected(route, before, after)))
-        return (
-            yield from ordered(
-                [*changed],
-                lambda row: (OUTCOMES.index(row.outcome), row.destination, row.datacenter),
-            )
+                        changed |= dict.fromkeys(self._affected(route, before, after))
+        return sorted(
+            changed,
+            key=lambda row: (OUTCOMES.index(row.outcome), row.destination, row.datacenter),
         )
 
-    def _affected(
-        self, route: Route, before: Place, after: Place | None
-    ) -> Steps[list[ChangedRoute]]:
+    def _affected(self, route: Route, before: Place, after: Place | None) -> list[ChangedRoute]:
         """Groups the callers by where they arrive. Those that are lost or already denied are left out."""
 
         def admits(place: Place, source: str) -> bool:
@@ -168,7 +160,6 @@ class _Comparison:
             if not self._loss.takes(route.origin, row) and admits(before, source):
                 arrival = after if after and admits(after, source) else None
                 groups.setdefault(arrival, set()).add(source)
-            yield
         name = route.wanted.name
         return [
             ChangedRoute(
@@ -183,62 +174,51 @@ class _Comparison:
             for place, callers in groups.items()
         ]
 
-    def changed_services(self, routes: list[ChangedRoute]) -> Steps[list[ChangedService]]:
+    def changed_services(self, routes: list[ChangedRoute]) -> list[ChangedService]:
         failovers: dict[tuple[str, str], list[Place]] = {}
         for route in routes:
             if route.after is not None:
                 key = route.before.datacenter, go_lower(route.before.service)
                 failovers.setdefault(key, []).append(route.after)
-            yield
         changed = []
         for home in self._estate.answered:
             for name, rows in home.services.items():
                 is_proxy = rows[0].service.kind in {catalog.CONNECT_PROXY, catalog.MESH_GATEWAY}
                 if not is_proxy and name != catalog.CONSUL_SERVICE:
-                    changed += yield from self._service(
-                        home, rows, failovers.get((home.name, name), [])
-                    )
-                yield
-        return (yield from ordered(changed, lambda row: (OUTCOMES.index(row.outcome), row.name)))
+                    changed += self._service(home, rows, failovers.get((home.name, name), []))
+        return sorted(changed, key=lambda row: (OUTCOMES.index(row.outcome), row.name))
 
     def _service(
         self, home: Datacenter, rows: Instances, failovers: list[Place]
-    ) -> Steps[list[ChangedService]]:
+    ) -> list[ChangedService]:
         """Returns one row if the service loses instances. `failovers` are those of the routes to it."""
         name = rows[0].service.service
-        before = yield from _count(self.now, home, name)
-        after = yield from _count(self.then, home, name)
+        before = _count(self.now, home, name)
+        after = _count(self.then, home, name)
         if before == after:
             return []
-        remains_in = []
-        for datacenter in self._remaining:
-            count = yield from _count(self.then, datacenter, name)
-            if count:
-                remains_in.append(datacenter.name)
+        remains_in = [other.name for other in self._remaining if _count(self.then, other, name)]
         if after:
             return [ChangedService(name, home.name, REDUCED, before, after, [], remains_in)]
-        places = [*dict.fromkeys(failovers + (yield from self._configured_failovers(home, name)))]
+        places = [*dict.fromkeys(failovers + self._configured_failovers(home, name))]
         outcome = UNKNOWN if places else NOWHERE
         if any(place.healthy for place in places):
             outcome = FAILS_OVER
         return [ChangedService(name, home.name, outcome, before, 0, places, remains_in)]
 
-    def _configured_failovers(self, home: Datacenter, name: str) -> Steps[list[Place]]:
+    def _configured_failovers(self, home: Datacenter, name: str) -> list[Place]:
         """Returns where the service's resolver leads, whether or not a remaining service calls it."""
         if home.entry(SERVICE_RESOLVER, name) is None:
             return []
-        route = yield from self.routes.follow(
-            home, Wanted(name, home.name, gateway_mode="none"), []
-        )
+        route = self.routes.follow(home, Wanted(name, home.name, gateway_mode="none"), [])
         places = []
         for branch in route.branches:
-            place = yield from self.then.arrival(route, branch)
+            place = self.then.arrival(route, branch)
             if place is not None and go_lower(branch[0].service) == go_lower(name):
                 places.append(place)
         return places
 
 
-def _count(situation: Situation, datacenter: Datacenter, service: str) -> Steps[int]:
+def _count(situation: Situation, datacenter: Datacenter, service: str) -> int:
     rows = datacenter.instances(service, connect=False)
-    is_healthy = partial(situation.is_healthy, datacenter.name)
-    return len((yield from chosen_by_cost(rows, is_healthy, checks_cost)))
+    return sum(situation.is_healthy(datacenter.name, row) for row in rows)

@@ -16,7 +16,6 @@ from msgspec.structs import replace
 from proconsul.diagnostics.probes.findings import View
 from proconsul.diagnostics.probes.matrix import PENDING, Matrix, Sighting, compose
 from proconsul.diagnostics.probes.questions import Questions
-from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.single_flight import SingleFlight, Spawn
 
 DATACENTERS_MAX = 64
@@ -71,8 +70,7 @@ class LiveMatrix:
         self._follow_datacenters()
         await asyncio.wait([poll.start() for poll in self._polls.values()], timeout=TICK_S)
         self._follow_datacenters()  # our own survey may have named more of them
-        steps = compose(self._questions.home, dict(self._sightings), self._wall())
-        matrix = await run_steps(steps)
+        matrix = compose(self._questions.home, dict(self._sightings), self._wall())
         if matrix.fingerprint != self._fingerprint:
             # With the time as its base, the index still grows after the agent has restarted.
             self._index = max(self._index + 1, int(self._wall() * 1000))

@@ -18,7 +18,6 @@ from proconsul.domain.operator import RaftServer
 from proconsul.federation.reports import DatacenterProbe, Survey
 from proconsul.federation.status_causes import Cause
 from proconsul.federation.status_rows import rfc3339
-from proconsul.util.steps import Steps
 
 OVERDUE_S = 5.0
 """If the route is cut, an older report counts as outdated, even before the next question has failed."""
@@ -55,7 +54,7 @@ class Matrix(Struct, frozen=True):
     """A hash of everything whose change ends a blocking query."""
 
 
-def compose(home: str, sightings: Mapping[str, Sighting], now: float) -> Steps[Matrix]:
+def compose(home: str, sightings: Mapping[str, Sighting], now: float) -> Matrix:
     """Returns the matrix. `sightings` includes `home`, and `now` is in Unix seconds."""
     names, own = sorted(sightings), sightings[home]
     outside = own if own.view is View.LIVE else Sighting()
@@ -71,7 +70,6 @@ def compose(home: str, sightings: Mapping[str, Sighting], now: float) -> Steps[M
         links += outgoing
         states.update(row.state for row in (datacenter, *outgoing))
         hashes.append(hash(tuple(_watched_fields(datacenter, outgoing))))
-        yield
     primary = own.survey.status.primary_datacenter if own.survey else ""
     return Matrix(primary, worst(states), datacenters, links, hash(tuple(hashes)))
 
@@ -159,7 +157,7 @@ def _watched_fields(datacenter: rows.Datacenter, links: Sequence[rows.Link]) -> 
     """Leaves out times, and reasons, which may contain times or the ports of single connections."""
     members: list[rows.Server | rows.Gateway] = [*datacenter.servers, *datacenter.gateways]
     yield datacenter.name, datacenter.view, datacenter.leader
-    yield from ((member.node, member.address) for member in members)
-    yield from ((kind.lag_rows, kind.lag_indexes) for kind in datacenter.replication)
+    ((member.node, member.address) for member in members)
+    ((kind.lag_rows, kind.lag_indexes) for kind in datacenter.replication)
     for row in (datacenter, *members, *datacenter.replication, *links):
         yield row.state, row.problem and row.problem.cause

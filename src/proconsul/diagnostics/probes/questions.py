@@ -84,11 +84,7 @@ class Questions:
         reply = await self.survey(datacenter, leader)
         if leader and reply.problem and reply.cause != findings.DENIED:
             reply = await self.survey(datacenter, "")
-        return (
-            Reply(problem=peers.problem)
-            if reply.problem and peers.problem
-            else Reply(problem=reply.problem)
-        )
+        return Reply(problem=peers.problem) if reply.problem and peers.problem else reply
 
     async def details(self, datacenter: str, node: str) -> Reply[ServerDetails]:
         """Returns the details of one server, or of any if `node` is empty."""

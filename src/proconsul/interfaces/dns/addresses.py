@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from functools import lru_cache, partial
-
-from msgspec.structs import replace
+from functools import lru_cache
 
 from proconsul.domain.catalog import CheckServiceNode, HealthCheck, Node, NodeService
 from proconsul.interfaces.dns.settings import DnsSettings
-from proconsul.util.steps import Steps, mapped
 from proconsul.wire import dns
 
 LAN_IPV4, LAN_IPV6 = "lan_ipv4", "lan_ipv6"
@@ -103,13 +100,6 @@ def weight(instance: CheckServiceNode) -> int:
     if service.weights is None:
         return 1
     return service.weights.warning if "warning" in states else service.weights.passing
-
-
-def with_few_checks(instance: CheckServiceNode) -> Steps[CheckServiceNode]:
-    """Returns the instance with only one check in each state, which gives it the same `weight`."""
-    checks = instance.checks or []
-    states = yield from mapped(checks, partial(_state, instance.service))
-    return replace(instance, checks=list(dict(zip(states, checks, strict=True)).values()))
 
 
 def _state(service: NodeService, check: HealthCheck) -> str:

@@ -7,19 +7,16 @@ from collections.abc import Hashable, Iterable
 from typing import NamedTuple
 
 from proconsul.domain.catalog import CheckServiceNode, Node
-from proconsul.domain.row_bytes import checks_cost
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.util.errors import WireError
-from proconsul.util.steps import ROWS_PER_STEP, UNITS_PER_ROW, UNITS_PER_STEP, Steps, mapped
+from proconsul.util.steps import Steps
 from proconsul.wire import dns
 from proconsul.wire.dns import Name, Record
 
 _EITHER = frozenset({dns.SRV, dns.ANY, dns.NS, dns.TXT})
 _SRV = struct.Struct("!HHH")
 PRIORITY = 1
-_HOST_UNITS, _NAME_CHAR_UNITS = 8 * UNITS_PER_ROW, 2
-"""Names with escapes are parsed character by character."""
 
 
 class Instance(NamedTuple):
@@ -62,38 +59,22 @@ def node_name(shape: Shape, node: Node) -> Name:
 def instances_of(shape: Shape, rows: Iterable[CheckServiceNode]) -> Steps[list[Instance]]:
     """Returns the instances of the rows. Rows without records or without a valid name are left out."""
     found: list[Instance] = []
-    units, meta_of = 0, dict[str, tuple[Record, ...]]()
+    meta_of: dict[str, tuple[Record, ...]] = {}
     has_meta = shape.qtype == dns.SRV and shape.settings.node_meta_txt
-    for whole in rows:
-        row = whole
-        if shape.qtype == dns.SRV and len(row.checks or ()) > ROWS_PER_STEP:
-            row = yield from addresses.with_few_checks(row)
+    for row in rows:
         try:
             instance = _instance(shape, row)
             if instance is not None and has_meta and row.node.meta:
                 if (name := row.node.node) not in meta_of:
                     records = meta_records(node_name(shape, row.node), row.node, shape.ttl)
-                    meta_of[name] = tuple((yield from records))
+                    meta_of[name] = tuple(records)
                 instance = _with_meta(instance, meta_of[name])
         except (WireError, struct.error):
             instance = None  # the name of the node or host does not fit in a DNS message
         if instance is not None:
             found.append(instance)
-        units += _cost(shape, row, instance)
-        if units >= UNITS_PER_STEP:
-            units = 0
-            yield
+        yield
     return found
-
-
-def _cost(shape: Shape, row: CheckServiceNode, instance: Instance | None) -> int:
-    """Returns the cost of making an instance, in the units of `Effort`."""
-    is_address = instance is not None and instance.alias is None
-    units = UNITS_PER_ROW if is_address else _HOST_UNITS
-    if shape.qtype == dns.SRV:
-        units += checks_cost(row) + len(row.node.meta or ())
-        units += len(row.node.node) * _NAME_CHAR_UNITS
-    return units
 
 
 def _instance(shape: Shape, row: CheckServiceNode) -> Instance | None:
@@ -167,15 +148,14 @@ def _with_meta(instance: Instance, meta: tuple[Record, ...]) -> Instance:
     return Instance(answer, additional + meta, key, alias, own and _with_meta(own, meta))
 
 
-def meta_records(name: Name | None, node: Node, ttl: int) -> Steps[list[Record]]:
+def meta_records(name: Name | None, node: Node, ttl: int) -> list[Record]:
     """Returns the node's metadata, as `key=value` of RFC 1464 unless the key begins with `rfc1035-`."""
-
-    def record(pair: tuple[str, str]) -> Record:
-        key, value = pair
-        text = value if key.lower().startswith("rfc1035-") else rfc1464(key, value)
-        return dns.text_record(name, ttl, text)
-
-    return mapped((node.meta or {}).items(), record)
+    return [
+        dns.text_record(
+            name, ttl, value if key.lower().startswith("rfc1035-") else rfc1464(key, value)
+        )
+        for key, value in (node.meta or {}).items()
+    ]
 
 
 def rfc1464(key: str, value: str) -> str:

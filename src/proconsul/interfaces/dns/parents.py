@@ -13,7 +13,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from functools import partial
-from itertools import chain, repeat
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -32,7 +31,7 @@ from proconsul.interfaces.dns.questions import (
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.runtime.single_flight import SingleFlight
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import ROWS_PER_STEP, Steps
+from proconsul.util.steps import Steps
 from proconsul.wire import dns
 from proconsul.wire.dns import Name
 
@@ -43,8 +42,6 @@ ELSEWHERE_S = 1.0
 """How long names from other servers and names of prepared queries are remembered."""
 NAMES_MAX = 100_000
 """The most names in one index. Further names are treated as missing."""
-_CHECKS_PER_NAME = 8
-"""This many checks of an instance cost as much as one name."""
 
 
 class _Index(NamedTuple):
@@ -134,9 +131,7 @@ class Parents:
     def _tags(self, rows: list[CheckServiceNode]) -> Iterator[Iterable[str]]:
         for row in rows:
             is_shown = addresses.is_healthy(row, only_passing=self._settings.only_passing)
-            yield (is_shown and row.service.tags) or ("",)  # each row counts as at least one name
-            if more := len(row.checks or ()) // _CHECKS_PER_NAME:
-                yield repeat("", more)
+            yield (is_shown and row.service.tags) or ()
 
 
 def _node_names(rows: list[Node]) -> Iterator[Iterable[str]]:
@@ -153,14 +148,13 @@ def _parents(names_of: Callable[[Any], Iterator[Iterable[str]]], rows: object) -
     Tags may have any length, but names that are too long for a DNS message are left out.
     """
     found: set[str] = set()
-    for count, name in enumerate(chain.from_iterable(names_of(rows)), start=1):
-        if len(name) < dns.NAME_BYTES_MAX:
-            rest = name.lower()
+    for names in names_of(rows):
+        for name in names:
+            rest = name.lower() if len(name) < dns.NAME_BYTES_MAX else ""
             while "." in rest:
                 rest = rest.partition(".")[2]
                 found.add(rest)
-        if len(found) > NAMES_MAX:
-            break
-        if count % ROWS_PER_STEP == 0:
-            yield
+            if len(found) > NAMES_MAX:
+                return found
+        yield
     return found

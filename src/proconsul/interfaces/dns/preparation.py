@@ -10,13 +10,12 @@ from functools import partial
 from typing import NamedTuple
 
 from proconsul.domain.catalog import CheckServiceNode
-from proconsul.domain.row_bytes import checks_cost
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.instances import Instance, Shape, instances_of
 from proconsul.interfaces.dns.srv_entries import Entries, entries_of
 from proconsul.runtime.scheduler import unlimited
 from proconsul.runtime.single_flight import SingleFlight
-from proconsul.util.steps import Steps, chosen_by_cost
+from proconsul.util.steps import Steps, chosen
 from proconsul.wire import dns
 
 PREPARED_MAX, PREPARED_ROWS_MAX = 512, 100_000
@@ -68,7 +67,7 @@ class Preparation:
             self._kept[key] = rows, kept[1]
             with unlimited():
                 return await kept[1]
-        steps = partial(self._made_ready, shape, rows or [], healthy=healthy, ordered=ordered)
+        steps = partial(self._convert, shape, rows or [], healthy=healthy, ordered=ordered)
         work = SingleFlight.of_steps(steps)
         if key is not None and rows:
             self._row_count += len(rows)
@@ -79,12 +78,12 @@ class Preparation:
         with unlimited():
             return await work
 
-    def _made_ready(
+    def _convert(
         self, shape: Shape, rows: list[CheckServiceNode], *, healthy: bool, ordered: bool
     ) -> Steps[Prepared]:
         if not healthy:
             is_healthy = partial(addresses.is_healthy, only_passing=self._only_passing)
-            rows = yield from chosen_by_cost(rows, is_healthy, checks_cost)
+            rows = yield from chosen(rows, is_healthy)
         instances = yield from instances_of(shape, rows)
         plain = not ordered and shape.qtype != dns.SRV
         plain = plain and all(instance.alias is None for instance in instances)

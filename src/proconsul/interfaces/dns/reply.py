@@ -10,7 +10,6 @@ from msgspec import Struct, field
 from proconsul.interfaces.dns.instances import Instance
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.interfaces.dns.srv_entries import Entries
-from proconsul.util.steps import ROWS_PER_STEP, Steps, mapped
 from proconsul.wire import dns
 from proconsul.wire.dns import Name, Record
 
@@ -54,17 +53,17 @@ class Reply(Struct):
     choices: int = 0
     """The number of instances from which the answer was drawn."""
 
-    def size(self, compress: bool, at_most: int) -> Steps[int]:
+    def size(self, compress: bool, at_most: int) -> int:
         """Returns the bytes of the message. They are exact only if it exceeds `at_most` uncompressed."""
         own = self.question.name
         records = [*self.answer, *self.authority, *self.additional]
-        total = _empty_bytes(self) + sum((yield from _sizes(self, records, compress=False)))
+        total = _empty_bytes(self) + sum(_sizes(self, records, compress=False))
         if not compress or total <= at_most:
             return total
-        if own and all(one.name is None and isinstance(one.data[-1], bytes) for one in records):
+        if own and all(row.name is None and isinstance(row.data[-1], bytes) for row in records):
             # All records refer only to the question's name.
             return total - len(records) * (dns.name_bytes(own) - dns.POINTER_BYTES)
-        return _empty_bytes(self) + sum((yield from _sizes(self, records, compress=True)))
+        return _empty_bytes(self) + sum(_sizes(self, records, compress=True))
 
 
 def udp_answers_max(settings: DnsSettings) -> int:
@@ -95,7 +94,7 @@ def addresses_max(
 
 def trim(
     reply: Reply, settings: DnsSettings, edns: dns.Edns | None, *, tcp: bool, dropped: bool
-) -> Steps[None]:
+) -> None:
     """Removes what does not fit, and marks the answer as truncated if the settings ask for that.
 
     `dropped` means that records were left out before.
@@ -106,46 +105,46 @@ def trim(
         del reply.answer[TCP_SRV_RECORDS_MAX if srv else TCP_RECORDS_MAX :]
         # As in Consul, records that exceed this limit do not count as truncated.
         before = len(reply.answer)
-        yield from _fit(reply, TCP_BYTES, TCP_BYTES, reply.compress)
+        _fit(reply, TCP_BYTES, TCP_BYTES, reply.compress)
     else:
         at_most = bytes_max(edns, tcp=False)
         compress = reply.compress
         limit = udp_answers_max(settings)
         if at_most == UDP_BYTES and before > limit:
             compress = False
-            known = yield from _Additional.of(reply)
+            known = _Additional.of(reply)
             del reply.answer[max(limit, 0) :]
-            yield from known.sync(reply)
-        yield from _fit(reply, at_most - UDP_SPARE, at_most, compress)
+            known.sync(reply)
+        _fit(reply, at_most - UDP_SPARE, at_most, compress)
     trimmed = dropped or len(reply.answer) < before
     if trimmed and settings.enable_truncate:
         reply.truncated = True
 
 
-def _fit(reply: Reply, limit: int, nominal: int, compress: bool) -> Steps[None]:
+def _fit(reply: Reply, limit: int, nominal: int, compress: bool) -> None:
     """Removes records until the answer fits. At least one stays, whatever its size."""
-    if len(reply.answer) <= 1 or (yield from reply.size(False, 0)) <= limit:
+    if len(reply.answer) <= 1 or reply.size(False, 0) <= limit:
         return
-    known = yield from _Additional.of(reply)
+    known = _Additional.of(reply)
     while len(reply.answer) > 1:
-        over = (yield from _roughly(reply, compress)) - nominal
+        over = _roughly(reply, compress) - nominal
         if over <= BINARY_BEYOND + _ROUGHNESS:
-            over = (yield from reply.size(compress, limit)) - nominal
+            over = reply.size(compress, limit) - nominal
             if over <= limit - nominal:
                 return
         count = -1
         if over > BINARY_BEYOND:
-            count = yield from _most(reply, nominal, known, compress)
+            count = _most(reply, nominal, known, compress)
         del reply.answer[count:]
-        yield from known.sync(reply)
+        known.sync(reply)
 
 
-def _roughly(reply: Reply, compress: bool) -> Steps[int]:
+def _roughly(reply: Reply, compress: bool) -> int:
     """Returns the size as if each record's own name were compressed. It is usually a lower bound."""
     if not compress:
-        return (yield from reply.size(False, 0))
+        return reply.size(False, 0)
     records = chain(reply.answer, reply.authority, reply.additional)
-    return _empty_bytes(reply) + sum((yield from mapped(records, _short_bytes)))
+    return _empty_bytes(reply) + sum(map(_short_bytes, records))
 
 
 def _empty_bytes(reply: Reply) -> int:
@@ -156,17 +155,17 @@ def _short_bytes(record: Record) -> int:
     return dns.record_bytes(record._replace(name=()), ()) + 1
 
 
-def _most(reply: Reply, at_most: int, known: _Additional, compress: bool) -> Steps[int]:
+def _most(reply: Reply, at_most: int, known: _Additional, compress: bool) -> int:
     """Returns how many records fit together with the additional ones. It corrects an estimate."""
     whole = reply.answer
 
-    def size(count: int) -> Steps[int]:
+    def size(count: int) -> int:
         reply.answer = whole[:count]
-        yield from known.sync(reply)
-        return (yield from reply.size(compress, 0))
+        known.sync(reply)
+        return reply.size(compress, 0)
 
     records = [*whole, *reply.additional]
-    sizes = dict(zip(map(id, records), (yield from _sizes(reply, records, compress)), strict=True))
+    sizes = dict(zip(map(id, records), _sizes(reply, records, compress), strict=True))
     count, room = 0, at_most - _empty_bytes(reply)
     counted: set[Name] = set()
     for record in whole:
@@ -174,23 +173,21 @@ def _most(reply: Reply, at_most: int, known: _Additional, compress: bool) -> Ste
         if room < 0:
             break
         count += 1
-        if count % ROWS_PER_STEP == 0:
-            yield
     try:
-        while count > 0 and (yield from size(count)) > at_most:
+        while count > 0 and size(count) > at_most:
             count -= 1
-        while count < len(whole) and (yield from size(count + 1)) <= at_most:
+        while count < len(whole) and size(count + 1) <= at_most:
             count += 1
     finally:
         reply.answer = whole
     return count
 
 
-def _sizes(reply: Reply, records: Sequence[Record], compress: bool) -> Steps[list[int]]:
+def _sizes(reply: Reply, records: Sequence[Record], compress: bool) -> list[int]:
     if compress:
         return dns.record_sizes(reply.question, records)
     own = reply.question.name
-    return mapped(records, lambda record: dns.record_bytes(record, own))
+    return [dns.record_bytes(record, own) for record in records]
 
 
 class _Additional(Struct):
@@ -199,20 +196,20 @@ class _Additional(Struct):
     by_name: dict[Name, Record]
 
     @classmethod
-    def of(cls, reply: Reply) -> Steps[_Additional]:
+    def of(cls, reply: Reply) -> _Additional:
         """Returns the first of the reply's additional records for each name."""
         own, records = reply.question.name, reply.additional[::-1]
-        names = yield from mapped(
-            records, lambda row: dns.lower(own if row.name is None else row.name)
+        return cls(
+            {dns.lower(own if record.name is None else record.name): record for record in records}
         )
-        return cls(dict(zip(names, records, strict=True)))
 
-    def sync(self, reply: Reply) -> Steps[None]:
+    def sync(self, reply: Reply) -> None:
         """Gives the reply those additional records that its answer refers to."""
         if self.by_name:
             resolved: set[Name] = set()
-            needed = yield from mapped(reply.answer, lambda record: self.needed(record, resolved))
-            reply.additional = list(chain.from_iterable(needed))
+            reply.additional = [
+                more for record in reply.answer for more in self.needed(record, resolved)
+            ]
 
     def needed(self, record: Record, resolved: set[Name]) -> list[Record]:
         """Returns the records that `record` refers to. Names in `resolved` are skipped, others are added."""

@@ -9,12 +9,11 @@ import struct
 import time
 from collections.abc import Callable, Hashable
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from proconsul.agent.agent import Agent
 from proconsul.domain import catalog as c
 from proconsul.domain.prepared_query import InAnyOrder
-from proconsul.domain.row_bytes import checks_cost
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.instances import (
     Instance,
@@ -23,7 +22,7 @@ from proconsul.interfaces.dns.instances import (
     meta_records,
 )
 from proconsul.interfaces.dns.limited_log import LimitedLog
-from proconsul.interfaces.dns.lookups import Lookups, rcode_of
+from proconsul.interfaces.dns.lookups import Lookups, MustWait, rcode_of
 from proconsul.interfaces.dns.parents import Parents
 from proconsul.interfaces.dns.preparation import Preparation, Prepared
 from proconsul.interfaces.dns.questions import (
@@ -53,15 +52,13 @@ from proconsul.interfaces.dns.reply import (
 from proconsul.interfaces.dns.reverse import ReverseNames, reverse_address
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.rpc.table import Cost
-from proconsul.runtime.scheduler import budget_s, run_steps
+from proconsul.runtime.scheduler import budget_s
+from proconsul.runtime.workers import compute
 from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError, WireError
 from proconsul.util.goduration import parse_duration_ns
-from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen_by_cost, run_to_completion, sampled
 from proconsul.wire import dns
 from proconsul.wire.dns import Name, Record
-
-T = TypeVar("T")
 
 log = logging.getLogger("proconsul.dns")
 
@@ -70,6 +67,10 @@ LEVELS = 3
 ALIASES_MAX = 64
 """The most aliases whose addresses are looked up for one answer."""
 NAMESERVERS_MAX = 3
+_CANDIDATES_MAX = 64
+"""How many servers are tried for NS records, since some may have invalid names."""
+FEW_RECORDS_MAX = 512
+"""An answer with more records is trimmed on a thread, because that takes up to 50 ms."""
 RECURSED_RECORDS_MAX = 5
 """The most records that an alias adds, for clients without EDNS0."""
 INSTANCES_MAX = 8192
@@ -229,22 +230,22 @@ class Resolver:
         if not found.any_rows:
             self._nothing(reply, dns.NXDOMAIN)
             return
-        choosing = self._chosen(ask, found, reply, ordered=ordered)
-        instances, dropped = await self.in_turn(choosing, len(found.instances))
+        instances, dropped = self._choose(ask, found, reply, ordered=ordered)
         add = self._srv if ask.question.qtype == dns.SRV else self._addresses
         await add(ask, shape, instances, reply)
-        trimming = trim(reply, self.settings, ask.edns, tcp=ask.tcp, dropped=dropped)
-        await self.in_turn(trimming, len(reply.answer) + len(reply.additional))
+        shorten = partial(trim, reply, self.settings, ask.edns, tcp=ask.tcp, dropped=dropped)
+        if len(reply.answer) + len(reply.additional) <= FEW_RECORDS_MAX:
+            shorten()
+        elif ask.lookups.now:
+            raise MustWait
+        else:
+            await compute(shorten)
         if not reply.answer and not reply.truncated:
             reply.authority.append(self._soa())
 
-    async def in_turn(self, steps: Steps[T], rows: int) -> T:
-        """Runs `steps` at once if they handle few `rows`, and otherwise in turns with other clients."""
-        return run_to_completion(steps) if rows <= ROWS_PER_STEP else await run_steps(steps)
-
-    def _chosen(
+    def _choose(
         self, ask: Ask, found: Prepared, reply: Reply, *, ordered: bool
-    ) -> Steps[tuple[list[Instance], bool]]:
+    ) -> tuple[list[Instance], bool]:
         """Returns the instances of an answer, and True if others were left out because they cannot fit.
 
         It records in `reply` the pool that they were chosen from, which the cache of answers needs.
@@ -253,7 +254,7 @@ class Resolver:
         if found.plain:
             held, dropped = self._held(ask, found, compress=reply.compress)
             reply.choices, reply.drawn, reply.pool = len(instances), held, instances
-            return (yield from sampled(instances, held, self._rng)), dropped
+            return self._rng.sample(instances, held), dropped
         if not ordered:
             count = INSTANCES_MAX
             if is_srv:
@@ -261,10 +262,10 @@ class Resolver:
                 count = bytes_max(ask.edns, tcp=ask.tcp) // SRV_BYTES_MIN + 1
             else:
                 reply.is_repeatable = len(instances) <= 1
-            instances = yield from sampled(instances, min(len(instances), count), self._rng)
+            instances = self._rng.sample(instances, min(len(instances), count))
         if is_srv:
-            return (yield from _fitting_srv(ask, instances))
-        return (yield from _distinct_addresses(ask, instances)), False
+            return _fitting_srv(ask, instances)
+        return _distinct_addresses(ask, instances), False
 
     def _held(self, ask: Ask, found: Prepared, *, compress: bool) -> tuple[int, bool]:
         """Returns how many plain addresses the answer can hold, and True if others are left out."""
@@ -361,8 +362,7 @@ class Resolver:
             reply.answer.extend(await self._node_records(ask, node, qtype, None))
         if ask.with_meta and node.meta and (settings.node_meta_txt or qtype in {dns.TXT, dns.ANY}):
             target = reply.answer if qtype in {dns.TXT, dns.ANY} else reply.additional
-            records = meta_records(None, node, settings.node_ttl)
-            target.extend(await self.in_turn(records, len(node.meta)))
+            target.extend(meta_records(None, node, settings.node_ttl))
 
     async def _node_records(
         self, ask: Ask, node: c.Node, qtype: int, name: Name | None
@@ -386,13 +386,15 @@ class Resolver:
         except (ProconsulError, TimeoutError) as error:
             self._log.warning("Unable to get list of servers: error=%s", error)
             return [], []
-        servers = out.nodes or ()
-        is_healthy = partial(addresses.is_healthy, only_passing=settings.only_passing)
-        rows = await run_steps(chosen_by_cost(servers, is_healthy, checks_cost))
+        rows = [
+            row
+            for row in out.nodes or ()
+            if addresses.is_healthy(row, only_passing=settings.only_passing)
+        ]
         if not rows:
             self._log.warning("no servers found")
         reply.is_repeatable = len(rows) == 1
-        rows = self._rng.sample(rows, min(len(rows), ROWS_PER_STEP))
+        rows = self._rng.sample(rows, min(len(rows), _CANDIDATES_MAX))
         records: list[Record] = []
         glue: list[Record] = []
         for row in rows:
@@ -453,31 +455,27 @@ class Resolver:
         reply.rcode = rcode
 
 
-def _distinct_addresses(ask: Ask, instances: list[Instance]) -> Steps[list[Instance]]:
+def _distinct_addresses(ask: Ask, instances: list[Instance]) -> list[Instance]:
     """Returns the first instance with each address."""
     distinct: dict[Hashable, Instance] = {}
-    for count, found in enumerate(instances, start=1):
+    for found in instances:
         instance = _not_aliased_to_itself(ask.question.name, found)
         if instance.answer:
             distinct.setdefault(instance.key, instance)
-        if count % ROWS_PER_STEP == 0:
-            yield
     return list(distinct.values())[:INSTANCES_MAX]
 
 
-def _fitting_srv(ask: Ask, instances: list[Instance]) -> Steps[tuple[list[Instance], bool]]:
+def _fitting_srv(ask: Ask, instances: list[Instance]) -> tuple[list[Instance], bool]:
     """Returns the first instances whose SRV records may fit, and True if this truncates the answer."""
     distinct: dict[Hashable, Instance] = {}
     room = bytes_max(ask.edns, tcp=ask.tcp) + BYTES_BEYOND
-    for count, found in enumerate(instances, start=1):
+    for found in instances:
         if found.key not in distinct:
             instance = _not_aliased_to_itself(ask.question.name, found)
             room -= SRV_BYTES_MIN + dns.name_bytes(srv_target(instance.answer[0]))
             if room < 0:
                 return list(distinct.values()), len(distinct) < TCP_SRV_RECORDS_MAX
             distinct[found.key] = instance
-        if count % ROWS_PER_STEP == 0:
-            yield
     return list(distinct.values()), False
 
 

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import ipaddress
-from functools import partial
 
 from proconsul.domain.catalog import Node
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.lookups import Lookups
 from proconsul.interfaces.dns.settings import DnsSettings
-from proconsul.runtime.single_flight import SingleFlight
-from proconsul.util.steps import ROWS_PER_STEP, Steps
 from proconsul.wire import dns
 from proconsul.wire.dns import Name
 
@@ -23,7 +20,7 @@ class ReverseNames:
     def __init__(self, settings: DnsSettings) -> None:
         self._settings = settings
         self._rows: object = None
-        self._nodes: SingleFlight[dict[bytes | None, Node]] | None = None
+        self._nodes: dict[bytes | None, Node] = {}
 
     async def name_at(self, lookups: Lookups, asked: Name) -> Name | None:
         """Returns the name of the node, or else of the service, at the address of `asked`.
@@ -44,22 +41,13 @@ class ReverseNames:
         return None
 
     async def _by_address(self, lookups: Lookups) -> dict[bytes | None, Node]:
-        """Returns all nodes by address. The index is built once for each new list of rows."""
+        """Returns the first node of each address. The index is built once for each new list of rows."""
         rows = (await lookups.nodes()).nodes or []
-        if self._nodes is None or self._rows is not rows:
-            self._rows, self._nodes = rows, SingleFlight.of_steps(partial(_by_address, rows))
-        return await self._nodes
-
-
-def _by_address(rows: list[Node]) -> Steps[dict[bytes | None, Node]]:
-    """Returns the first node of each address."""
-    found: dict[bytes | None, Node] = {}
-    for count, node in enumerate(rows, start=1):
-        found.setdefault(addresses.ip_bytes(node.address), node)
-        if count % ROWS_PER_STEP == 0:
-            yield
-    found.pop(None, None)
-    return found
+        if self._rows is not rows:
+            self._nodes = {addresses.ip_bytes(node.address): node for node in reversed(rows)}
+            self._nodes.pop(None, None)
+            self._rows = rows
+        return self._nodes
 
 
 def reverse_address(name: Name) -> str:

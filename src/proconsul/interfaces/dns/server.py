@@ -5,7 +5,6 @@ It follows miekg/dns's server and `ServeMux` with the handlers of `agent/dns.go`
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Coroutine, Hashable
 from typing import Any
 from weakref import WeakValueDictionary
@@ -18,19 +17,13 @@ from proconsul.interfaces.dns.recursion import Recursion
 from proconsul.interfaces.dns.reply import Reply
 from proconsul.interfaces.dns.resolver import Ask, Resolver
 from proconsul.interfaces.dns.settings import DnsSettings, Exchange
-from proconsul.runtime.scheduler import checkpoint
+from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.util.clock import Rng
 from proconsul.util.errors import WireError
-from proconsul.util.steps import Steps, run_to_completion
 from proconsul.util.synchronous import WOULD_WAIT, run_synchronously
 from proconsul.wire import dns
 
 QUERY, NOTIFY = 0, 4
-EQUAL_WAIT_S = 1.0
-"""How long a question waits for the answer to an equal one, which will probably be cached.
-
-On a busy machine that takes a while, and longer if all waiting questions are computed, too.
-"""
 _ADDITIONALS_MAX = 2
 _SCOPELESS = frozenset({dns.NXDOMAIN, dns.SERVFAIL, dns.REFUSED, dns.NOTIMP})
 """Answers that are valid for clients of all subnets, whichever one the question names."""
@@ -39,14 +32,14 @@ Outcome = bytes | None | Coroutine[Any, Any, bytes | None]
 
 
 class _Repeats:
-    """The equal questions of one client that could not be answered at once.
+    """Equal questions that could not be answered at once.
 
     They are answered one after the other, so that the first answer is soon in the cache for the rest. If they
     were computed together, none would finish while further ones keep arriving.
     """
 
     def __init__(self) -> None:
-        self.lock = asyncio.Lock()
+        self.semaphore = FairSemaphore(1)
         self.need_others = False
         """True if the last answer needed other servers. Such answers are made concurrently."""
 
@@ -68,8 +61,6 @@ class DnsServer:
         self._rng, self._clock, self._unix_s = rng, clock, unix_s
         self._log = LimitedLog(clock)
         self._calls = Calls(agent)
-        self._in_progress: dict[Hashable, asyncio.Future[None]] = {}
-        """Questions whose answers are in progress."""
         self._repeats = WeakValueDictionary[Hashable, _Repeats]()
         self.reconfigure(settings)
 
@@ -125,58 +116,37 @@ class DnsServer:
                 return dns.encode(message.id, flags, question, compress=False)
             return self._recursed(data, message, question, tcp)
         work = self._pointed if is_reverse and not is_ours else self._resolved
-        for at_once in (True, False):
-            lookups = Lookups(self._calls, settings, self._token(), now=at_once)
-            ask = Ask(question, message.edns, tcp, source, lookups)
-            running = work(data, message, ask)
-            if not at_once:
-                return running
-            try:
-                answer = run_synchronously(running)
-            except MustWait:
-                continue
-            if answer is not WOULD_WAIT:  # otherwise the next round returns a coroutine for a task
+        lookups = Lookups(self._calls, settings, self._token(), now=True)
+        ask = Ask(question, message.edns, tcp, source, lookups)
+        try:
+            if (answer := run_synchronously(work(data, message, ask))) is not WOULD_WAIT:
                 return answer
-        return None
+        except MustWait:
+            pass
+        lookups = Lookups(self._calls, settings, self._token(), now=False)
+        return work(data, message, ask._replace(lookups=lookups))
 
     async def _resolved(self, data: bytes, message: dns.Message, ask: Ask) -> bytes | None:
         if ask.lookups.now or self._agent.state_version() is None:
             return await self._made(data, message, ask)
         key = question_key(data), ask.tcp
-        repeats = self._repeats.setdefault((ask.source_ip, key), _Repeats())
+        repeats = self._repeats.setdefault(key, _Repeats())
         try:
-            async with repeats.lock:
+            async with repeats.semaphore.slot(ask.source_ip):
+                if self._settings.allow_stale and (cached := self._kept.get(data, ask.tcp)):
+                    return cached
                 if not repeats.need_others:
-                    return await self._made_once(key, data, message, ask)
+                    return await self._made(data, message, ask)
             return await self._made(data, message, ask)
         finally:
             repeats.need_others = not ask.lookups.is_own
-
-    async def _made_once(self, key: Hashable, data: bytes, message: dns.Message, ask: Ask) -> bytes:
-        """Makes the answer, unless that of another client's equal question arrives in the cache soon."""
-        other = self._in_progress.get(key)
-        if other is not None:
-            await asyncio.wait([other], timeout=EQUAL_WAIT_S)
-            await checkpoint()
-        if self._settings.allow_stale and (kept := self._kept.get(data, ask.tcp)) is not None:
-            return kept
-        if other is not None:
-            return await self._made(data, message, ask)
-        mine = self._in_progress[key] = asyncio.get_running_loop().create_future()
-        try:
-            return await self._made(data, message, ask)
-        finally:
-            if self._in_progress.get(key) is mine:
-                del self._in_progress[key]
-            mine.cancel()
 
     async def _made(self, data: bytes, message: dns.Message, ask: Ask) -> bytes:
         started, moment = self._clock(), self._kept.moment()
         reply = Reply(ask.question, not self._settings.disable_compression)
         is_global = await self._resolver.answer(ask, reply)
         self._timed("consul.dns.domain_query", started)
-        encoding = self._encoded(message, reply, is_global=is_global)
-        answer = await self._resolver.in_turn(encoding, len(reply.answer) + len(reply.additional))
+        answer = self._encoded(message, reply, is_global=is_global)
         is_true = ask.lookups.is_own and moment == self._kept.moment()
         if is_true and reply.rcode != dns.SERVFAIL:
             self._kept.put(data, ask.tcp, reply, answer, message.edns)
@@ -188,7 +158,7 @@ class DnsServer:
         found = await self._resolver.pointer(ask, reply)
         self._timed("consul.dns.ptr_query", started)
         if found:
-            return run_to_completion(self._encoded(message, reply, is_global=True))
+            return self._encoded(message, reply, is_global=True)
         if self._recursion.is_available and ask.lookups.now:
             raise MustWait
         return await self._recursed(data, message, ask.question, ask.tcp)
@@ -203,7 +173,7 @@ class DnsServer:
         flags = _reply_flags(message.flags, dns.SERVFAIL) | dns.RA
         return dns.encode(message.id, flags, question, ((), (), additional))
 
-    def _encoded(self, message: dns.Message, reply: Reply, *, is_global: bool) -> Steps[bytes]:
+    def _encoded(self, message: dns.Message, reply: Reply, *, is_global: bool) -> bytes:
         edns = message.edns
         if edns is not None:
             everyone = is_global or reply.rcode in _SCOPELESS or edns.subnet is None
@@ -216,11 +186,7 @@ class DnsServer:
             flags |= dns.TC
         sections = (reply.answer, reply.authority, reply.additional)
         try:
-            return (
-                yield from dns.encode_steps(
-                    message.id, flags, reply.question, sections, compress=reply.compress
-                )
-            )
+            return dns.encode(message.id, flags, reply.question, sections, compress=reply.compress)
         except WireError as error:
             self._log.warning("failed to respond: error=%s", error)
             return dns.encode(message.id, _reply_flags(message.flags, dns.SERVFAIL), reply.question)

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from proconsul.interfaces.dns.instances import Instance
-from proconsul.util.steps import ROWS_PER_STEP, Steps
+from proconsul.util.steps import Steps
 from proconsul.wire import dns
 
 
@@ -41,7 +41,6 @@ def entries_of(instances: Sequence[Instance]) -> Steps[Entries | None]:
     """Returns the encoded instances, or None if they are too complex for `srv_pool`."""
     found: list[Entry] = []
     targets: set[dns.Name | bytes] = set()
-    records = 0
     for instance in instances:
         entry = _entry(instance)
         if entry is None:
@@ -50,10 +49,7 @@ def entries_of(instances: Sequence[Instance]) -> Steps[Entries | None]:
         targets.add(instance.answer[0].data[-1])
         if len(targets) < len(found):
             return None  # two instances on one node share its address records
-        records += max(len(instance.additional), 1)
-        if records >= ROWS_PER_STEP:
-            records = 0
-            yield
+        yield
     if not found:
         return None
     return Entries(

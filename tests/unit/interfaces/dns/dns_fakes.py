@@ -9,6 +9,7 @@ from typing import Any
 
 import dnslib
 from msgspec.structs import replace
+from scheduling import use_clock
 
 from proconsul.agent.cache import CacheMeta
 from proconsul.agent.cache_types import CacheType
@@ -67,7 +68,6 @@ class FakeAgent:
         self.services = services
         self.queries: list[str] = []
         """Names of prepared queries that find nothing."""
-        self.shared_turns: Scheduler | None = None
         self.later = False
         self.error: Exception | None = None
         self.last_contact_ns = 0
@@ -137,6 +137,7 @@ class Asked:
         """What `handle` gives, run to its end."""
 
         async def ask() -> bytes | None:
+            use_clock(float)
             outcome = self.server.handle(data, "192.0.2.99", tcp)
             return outcome if outcome is None or isinstance(outcome, bytes) else await outcome
 

@@ -1,4 +1,4 @@
-"""Instances with many checks, much metadata or aliases are turned into records in short steps."""
+"""Instances with much metadata or many aliases cost a bounded amount of work."""
 
 from __future__ import annotations
 
@@ -6,44 +6,14 @@ import asyncio
 
 import dnslib
 import pytest
-from dns_fakes import SETTINGS, Asked, FakeAgent, instance
-from hypothesis import given
-from hypothesis import strategies as st
-from msgspec.structs import replace
+from dns_fakes import Asked, FakeAgent, instance
 
-from proconsul.domain.catalog import CheckServiceNode, HealthCheck, Weights
-from proconsul.interfaces.dns import addresses, resolver
-from proconsul.interfaces.dns.instances import Shape, instances_of
+from proconsul.interfaces.dns import resolver
 from proconsul.interfaces.dns.reply import Reply, trim
 from proconsul.util.errors import WireError
-from proconsul.util.steps import run_to_completion
 from proconsul.wire import dns
 
 META = {f"k{number}": "v" for number in range(1024)}
-PLAIN = instance("n", "10.0.0.1", weights=Weights(passing=9, warning=5))
-CHECKS = st.builds(
-    HealthCheck,
-    check_id=st.sampled_from(["c", "_node_maintenance"]),
-    status=st.sampled_from(["passing", "warning", "critical", "other"]),
-    service_name=st.sampled_from(["", "web", "db"]),
-)
-
-
-@pytest.mark.parametrize(
-    "row",
-    [instance("n", "10.0.0.1", meta=META), replace(PLAIN, checks=[HealthCheck()] * 1000)],
-    ids=["metadata", "checks"],
-)
-def test_a_large_instance_is_a_step_of_its_own(row: CheckServiceNode) -> None:
-    assert sum(1 for _ in instances_of(Shape(SETTINGS, "dc1", dns.SRV, 0), [row] * 10)) >= 10
-
-
-@given(st.lists(CHECKS, max_size=8))
-def test_one_check_in_each_state_gives_the_same_weight(checks: list[HealthCheck]) -> None:
-    row = replace(PLAIN, checks=checks)
-    assert addresses.weight(run_to_completion(addresses.with_few_checks(row))) == addresses.weight(
-        row
-    )
 
 
 def test_a_long_name_is_refused_before_its_escapes_are_read() -> None:

@@ -26,7 +26,8 @@ from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
-from proconsul.runtime.scheduler import run_steps
+from proconsul.runtime.scheduler import budget_s
+from proconsul.runtime.workers import compute
 
 
 async def calls(api: HttpApi, req: ApiRequest) -> Response:
@@ -39,7 +40,7 @@ async def calls(api: HttpApi, req: ApiRequest) -> Response:
         )
     async with api.estates.slot():
         estate = await _estate(api, req, authorizer, with_servers=False)
-        report = await run_steps(all_calls(estate, req.first("service")))
+        report = await compute(all_calls, estate, req.first("service"))
     return _respond(api, req, report)
 
 
@@ -56,7 +57,7 @@ async def what_if(api: HttpApi, req: ApiRequest) -> Response:
     async with api.estates.slot():
         estate = await _estate(api, req, authorizer, with_servers=True)
         try:
-            report = await run_steps(predicted(estate, loss))
+            report = await compute(predicted, estate, loss)
         except UnknownPartError as error:
             raise bad_request(f"Bad request: {error}") from None
     return _respond(api, req, report)
@@ -71,8 +72,8 @@ async def certificates(api: HttpApi, req: ApiRequest) -> Response:
     if api.config.acls_enabled and not with_tokens:
         inquiry.note_missing_rule(api.config.datacenter, 'acl = "read" to list tokens')
     primary = api.agent.settings.identity.primary_datacenter
-    steps = expiring.report(found, primary, inquiry.gaps, datetime.now(UTC))
-    return _respond(api, req, await run_steps(steps))
+    report = await compute(expiring.report, found, primary, inquiry.gaps, datetime.now(UTC))
+    return _respond(api, req, report)
 
 
 async def _estate(
@@ -87,7 +88,7 @@ async def _estate(
         )
     primary = api.agent.settings.identity.primary_datacenter
     default_allows = not api.config.acls_enabled or api.config.default_policy_allows
-    return Estate(datacenters, primary, authorizer, default_allows, inquiry.gaps)
+    return Estate(datacenters, primary, authorizer, default_allows, inquiry.gaps, budget_s.get())
 
 
 def _respond(api: HttpApi, req: ApiRequest, report: Struct) -> Response:
