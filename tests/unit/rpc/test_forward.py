@@ -411,7 +411,7 @@ def test_a_way_that_is_missing_is_complained_of_once_in_a_while(
         lines = [r.getMessage() for r in caplog.records if r.levelno >= logging.WARNING]
         assert sum("no path was found: datacenter=dc3" in line for line in lines) == 1
         assert sum("dial failed" in line for line in lines) == 1
-        monkeypatch.setattr(throttle, "SAY_AGAIN_S", 0.0)
+        monkeypatch.setattr(throttle, "REPEAT_AFTER_S", 0.0)
         caplog.clear()
         with pytest.raises(HopError):
             await forwarder.call(methods.KVS_GET, THERE)
