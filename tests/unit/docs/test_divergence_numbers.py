@@ -40,7 +40,11 @@ NUMBERS = [
     ("has 60 s to arrive", "rpc.server_session:MESSAGE_S", 60),
     ("lists have at most 8,192 items", "domain.decode_steps:ITEMS_MAX", 8192),
     ("take at most 256 MiB", "net.stream:UNFINISHED_BYTES_MAX", 256 * MIB),
-    ("10,000 new members in a burst", "gossip.core.memberlist.membership:UNKNOWN_NODES_MAX", 10_000),
+    (
+        "10,000 new members in a burst",
+        "gossip.core.memberlist.membership:UNKNOWN_NODES_MAX",
+        10_000,
+    ),
     ("and 100 a second", "gossip.core.memberlist.membership:UNKNOWN_NODES_PER_S", 100),
     ("chunks of 8 KiB", "wire.memberlist_stream:_CHUNK_BYTES", 8 * KIB),
     ("Those above 1 MiB may not", "wire.memberlist_stream:_SMALL_BYTES", MIB),
