@@ -20,11 +20,11 @@ from proconsul.domain.connect import CAConfiguration, CARoot
 from proconsul.domain.coordinate import NodeCoordinate
 from proconsul.domain.federation import FederationStateRequest
 from proconsul.domain.golang.json import to_json
+from proconsul.domain.json_view import json_view
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType
 from proconsul.domain.operator import AutopilotConfig
 from proconsul.domain.session import Session
-from proconsul.interfaces.http import views
 from proconsul.interfaces.http.federation import state_view
 from proconsul.interfaces.http.kv import entry_view
 from proconsul.state.fsm import Fsm
@@ -110,17 +110,17 @@ def _answer(store: Store, path: str) -> tuple[int, object]:
     catalog = store.catalog
     name = path.rsplit("/", 1)[1]
     many: dict[str, Any] = {
-        "catalog/nodes": lambda: (catalog.nodes(), _each(views.node)),
+        "catalog/nodes": lambda: (catalog.nodes(), _each(json_view)),
         "catalog/service": lambda: (
             run_to_completion(catalog.service_nodes(name)),
-            _each(views.service_node),
+            _each(json_view),
         ),
-        "health/node": lambda: (catalog.node_checks(name), _each(views.check)),
-        "health/checks": lambda: (catalog.service_checks(name), _each(views.check)),
-        "health/state": lambda: (catalog.checks_in_state(name), _each(views.check)),
+        "health/node": lambda: (catalog.node_checks(name), _each(json_view)),
+        "health/checks": lambda: (catalog.service_checks(name), _each(json_view)),
+        "health/state": lambda: (catalog.checks_in_state(name), _each(json_view)),
         "health/service": lambda: (
             run_to_completion(catalog.check_service_nodes(name)),
-            _each(views.instance),
+            _each(json_view),
         ),
         "internal/federation-states": lambda: (store.federation.all(), _each(state_view)),
         "internal/ui": lambda: (catalog.node_dump(), _each(_node_with_all)),
@@ -129,17 +129,17 @@ def _answer(store: Store, path: str) -> tuple[int, object]:
         "catalog/services": lambda: (run_to_completion(catalog.services()), dict),
         "coordinate/nodes": lambda: (
             store.coordinates.all(),
-            _each(views.node_coordinate),
+            _each(json_view),
         ),
         "coordinate/node": lambda: (
             store.coordinates.of_node(name),
-            _each(views.node_coordinate),
+            _each(json_view),
         ),
     }
     if path == "internal/federation-states/mesh-gateways":
         index, states, _ = store.federation.all()
         return index, {
-            state.datacenter: [views.instance(row, nulls=True) for row in state.mesh_gateways or ()]
+            state.datacenter: [json_view(row, nulls=True) for row in state.mesh_gateways or ()]
             for state in states
         }
     if path == "kv/locked":
@@ -154,9 +154,9 @@ def _answer(store: Store, path: str) -> tuple[int, object]:
 
 def _node_with_all(one: NodeInfo) -> dict[str, Any]:
     """As `/v1/internal/ui/nodes` puts it together."""
-    return views.node_info(one) | {
-        "Services": [views.service(row, nulls=True) for row in one.services or ()],
-        "Checks": [views.check(row, nulls=True) for row in one.checks or ()],
+    return json_view(one) | {
+        "Services": [json_view(row, nulls=True) for row in one.services or ()],
+        "Checks": [json_view(row, nulls=True) for row in one.checks or ()],
     }
 
 
@@ -168,9 +168,9 @@ def _node_answer(store: Store, name: str, *, listed: bool) -> tuple[int, object]
     index, found, _ = store.catalog.node_services(name)
     if found is None:
         return index, {"Node": None, "Services": None} if listed else None
-    by_id = {key: views.service(one) for key, one in sorted((found.services or {}).items())}
+    by_id = {key: json_view(one) for key, one in sorted((found.services or {}).items())}
     services = (list(by_id.values()) or None) if listed else by_id
-    return index, {"Node": views.node(found.node), "Services": services}
+    return index, {"Node": found.node and json_view(found.node), "Services": services}
 
 
 @pytest.mark.parametrize("sample", HTTP, ids=lambda sample: str(sample["path"]))

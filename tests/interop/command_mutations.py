@@ -12,7 +12,8 @@ from command_samples import ID, OTHER_ID, Sample
 from proconsul.domain.base import non_optional
 from proconsul.domain.commands import COMMAND_TYPES
 from proconsul.domain.config_entries.kinds import ENTRY_TYPES
-from proconsul.domain.definitions import SidecarDefinition
+from proconsul.domain.definitions import ServiceBody
+from proconsul.domain.fields import declared_fields
 from proconsul.domain.intention import IntentionRequest
 from proconsul.domain.txn import TxnOp
 from proconsul.rpc.methods import METHODS
@@ -72,7 +73,7 @@ def _children(field: Field) -> Iterator[tuple[str | int, Any]]:
     if path == ("Entry",):
         type_ = ENTRY_TYPES[present["Kind"]]
     elif path[-1:] == ("SidecarService",):
-        type_ = SidecarDefinition if path.count("SidecarService") == 1 else None
+        type_ = ServiceBody if path.count("SidecarService") == 1 else None
     elif path == ("Ops", 0, "Intention"):
         type_ = IntentionRequest
     if get_origin(type_) is list:
@@ -80,7 +81,7 @@ def _children(field: Field) -> Iterator[tuple[str | int, Any]]:
     elif get_origin(type_) is dict:
         yield next(iter(present or ["item"])), get_args(type_)[1]
     elif isinstance(type_, type) and issubclass(type_, msgspec.Struct):
-        for member in msgspec.structs.fields(type_):
+        for member in declared_fields(type_):
             if member.default is msgspec.UNSET or member.encode_name in _AFTER_CONSUL_1_8:
                 continue
             if type_ is not TxnOp or member.encode_name in present:

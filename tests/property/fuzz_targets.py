@@ -33,16 +33,16 @@ from proconsul.domain.acl.rules import RulesError, Syntax, parse_rules
 from proconsul.domain.acl.translate import translate_legacy_rules
 from proconsul.domain.base import GoStruct, SelfMarshalled, decode, encode, raw_bytes
 from proconsul.domain.catalog import CheckServiceNode, HealthCheck, NodeService, RegisterRequest
-from proconsul.domain.config_entries.forms import ConfigEntryError, from_map, view
+from proconsul.domain.config_entries.entry import ConfigEntryError, InvalidEntryError
+from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.config_entries.normal import normalize
-from proconsul.domain.config_entries.validation import InvalidEntryError, validate
 from proconsul.domain.decode_steps import decode_steps
 from proconsul.domain.filters.filter import FilterError, filter_in_steps
 from proconsul.domain.golang.decode import decode_service_definition
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.golang.parse import GoDecodeError, parse_json, with_floats
 from proconsul.domain.golang.weak_decode import WeakDecodeError
+from proconsul.domain.json_view import json_view
 from proconsul.domain.messages import MessageType
 from proconsul.domain.regexps.regexps import RegexpError, compile_regexp
 from proconsul.gossip import keyring_file
@@ -408,9 +408,9 @@ _ENTRIES = [
 
 def _config_entry(data: bytes) -> None:
     """Decoded, normalised, validated, shown, sent and received."""
-    entry = normalize(from_map(with_floats(parse_json(data))))
-    to_json(view(entry))
-    validate(entry)
+    entry = from_map(with_floats(parse_json(data))).normalize()
+    to_json(json_view(entry))
+    entry.validate()
     request = ConfigEntryRequest("upsert", "dc1", entry)
     assert decode(encode(request), ConfigEntryRequest) == request
 

@@ -20,7 +20,6 @@ from proconsul.domain.catalog import (
 )
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.config_entries.normal import normalize
 from proconsul.domain.kv import DirEntry, KVSRequest, TombstoneRequest
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.prepared_query import PreparedQuery, PreparedQueryRequest
@@ -71,7 +70,7 @@ def _registration(node: str, node_id: str, service: NodeService, status: str) ->
 
 def _gateway(op: str, service: str) -> ConfigEntryRequest:
     entry = {"Kind": "terminating-gateway", "Name": "gateway", "Services": [{"Name": service}]}
-    return ConfigEntryRequest(op, "dc1", normalize(from_map(entry)), "")
+    return ConfigEntryRequest(op, "dc1", from_map(entry).normalize(), "")
 
 
 def _tokens(names: list[str]) -> acl.ACLTokenBatchSetRequest:

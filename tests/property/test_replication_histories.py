@@ -26,7 +26,6 @@ from proconsul.domain import intention as ixn
 from proconsul.domain.acl import types as t
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.config_entries.normal import normalize
 from proconsul.domain.connect import CAConfiguration
 from proconsul.domain.discovery_chain.types import ChainEntries
 from proconsul.domain.federation import FederationState
@@ -126,7 +125,7 @@ class History:
         """Consul checks only direct references. A change that breaks a longer chain is not valid either."""
         trial = Fsm()
         trial.restore(self.pair.primary.backup()[1])
-        request = ConfigEntryRequest(op, "dc1", normalize(entry), MASTER)
+        request = ConfigEntryRequest(op, "dc1", entry.normalize(), MASTER)
         trial.apply(1 << 40, encode_command(MessageType.CONFIG_ENTRY, request))
         with suppress(ProconsulError):
             for service in SERVICES:

@@ -12,11 +12,10 @@ from unittest.mock import Mock
 
 import pytest
 from http_in_memory import HttpInMemory
+from proconsul.app.watch_bodies import formed_list
 
 from proconsul.agent.checks.network import http_probe
-from proconsul.app.watch_bodies import formed_list
 from proconsul.domain import catalog as c
-from proconsul.domain.config_entries.forms import view
 from proconsul.domain.coordinate import Coordinate, NodeCoordinate
 from proconsul.domain.discovery_chain.types import (
     CompiledDiscoveryChain,
@@ -25,6 +24,7 @@ from proconsul.domain.discovery_chain.types import (
 )
 from proconsul.domain.federation import FederationState
 from proconsul.domain.golang.json import to_json
+from proconsul.domain.json_view import json_view
 from proconsul.domain.messages import MessageType
 from proconsul.domain.validate import check_node_meta
 from proconsul.domain.watches import parse_watch
@@ -84,7 +84,7 @@ def test_a_long_discovery_chain_is_encoded_in_portions() -> None:
         server._api.agent.try_rpc = Mock(return_value=DiscoveryChainResponse(chain=chain))  # type: ignore[method-assign]
         return (await server.ask("/v1/discovery-chain/s")).portions
 
-    assert b"".join(asyncio.run(ask())) == to_json({"Chain": view(chain)})
+    assert b"".join(asyncio.run(ask())) == to_json({"Chain": json_view(chain)})
 
 
 def test_a_proxy_in_steps_has_the_same_bytes_as_at_once() -> None:

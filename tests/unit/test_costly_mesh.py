@@ -7,13 +7,7 @@ import pytest
 from proconsul.domain import catalog
 from proconsul.domain.bounds import excess_in_entry, excess_in_service
 from proconsul.domain.config_entries import kinds as c
-from proconsul.domain.config_entries.normal import normalize
-from proconsul.domain.config_entries.validation import (
-    InvalidEntryError,
-    meta_problems,
-    validate,
-    validation_steps,
-)
+from proconsul.domain.config_entries.entry import InvalidEntryError, meta_problems
 from proconsul.domain.discovery_chain.graph import COST_MAX, ChainTooLargeError, Graph
 from proconsul.domain.discovery_chain.types import ChainEntries
 from proconsul.domain.intention_permissions import IntentionHTTPPermission, IntentionPermission
@@ -37,12 +31,12 @@ def test_only_the_first_problems_of_metadata_are_reported() -> None:
 
 def test_each_host_of_an_ingress_gateway_is_validated_in_a_step() -> None:
     entry = _ingress("web", [f"host{number}.example" for number in range(100)])
-    assert len([*validation_steps(entry)]) >= 100
+    assert len([*entry.validate()]) >= 100
 
 
 def test_a_host_that_is_too_long_is_not_split_into_labels() -> None:
     with pytest.raises(InvalidEntryError, match="must be a valid DNS hostname"):
-        validate(_ingress("web", ["a." * 1000 + "\ud800"]))  # the last label cannot be encoded
+        _ingress("web", ["a." * 1000 + "\ud800"]).validate()  # the last label cannot be encoded
 
 
 @pytest.mark.parametrize(
@@ -75,7 +69,7 @@ def test_long_names_in_proxies_are_refused(proxy: catalog.ConnectProxyConfig) ->
 def test_permissions_that_repeat_long_denials_are_refused() -> None:
     source = c.SourceIntention(name="api", permissions=[*REPEATED_DENIALS])
     with pytest.raises(InvalidEntryError, match="repeats the denials"):
-        validate(normalize(c.ServiceIntentionsConfigEntry(name="web", sources=[source])))
+        c.ServiceIntentionsConfigEntry(name="web", sources=[source]).normalize().validate()
 
 
 def test_the_splits_behind_each_route_count_towards_the_size_of_a_chain() -> None:

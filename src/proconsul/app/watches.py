@@ -6,6 +6,7 @@ Each asks this agent's HTTP API, within the process, and hands what changed to a
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import logging
 from collections.abc import Mapping, Sequence
 from functools import partial
@@ -20,9 +21,9 @@ from proconsul.domain.golang.json import to_json
 from proconsul.domain.watches import Progress, Watch, WatchError, parse_watch
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.net.http import Request, Response
-from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.subprocesses import CommandFailed, shell_command, start_command
+from proconsul.runtime.workers import compute
 from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.goduration import parse_duration
 from proconsul.util.goquote import go_quote
@@ -188,41 +189,41 @@ def _index(response: Response) -> int:
     return 0
 
 
-async def _news(progress: Progress, response: Response) -> list[bytes] | None:
-    """Returns the JSON for the handler in pieces, or None if nothing has changed."""
+def _convert_long(watch: Watch | None, chunks: Sequence[bytes]) -> tuple[bytes, bytes]:
+    """Returns a long response in the handler's form, and its hash, so that the watch need not keep it.
+
+    Rows are decoded one at a time to save memory. Without `watch`, the form stays as it is.
+    """
+    body = b"".join([*chunks, b"\n"])
+    if watch is not None:
+        rows = map(msgspec.json.decode, msgspec.json.decode(body, type=list[msgspec.Raw]))
+        body = b"[%b]\n" % b",".join(to_json(watch.form([row])[0]) for row in rows)
+    return body, hashlib.sha256(body).digest()
+
+
+async def _news(progress: Progress, response: Response) -> bytes | None:
+    """Returns the JSON for the handler, or None if nothing has changed."""
     watch, portions, index = progress.watch, response.portions, _index(response)
     # Handlers get the answer about services as it is, unless `-dev` has indented it.
     is_final = watch.type == "services" and portions and not portions[0].startswith(b"{\n")
     if is_final or (portions and watch.type in LIST_TYPES):
-        from proconsul.app.watch_bodies import digest, formed_list
-
-        pieces = (
-            [*portions, b"\n"]
-            if is_final
-            else await run_steps(formed_list(watch, portions), internal=True)
-        )
-        return (
-            pieces
-            if progress.is_news(await run_steps(digest(pieces), internal=True), index)
-            else None
-        )
+        converted, digest = await compute(_convert_long, None if is_final else watch, portions)
+        return converted if progress.is_news(digest, index) else None
     body = b"".join(portions) or response.body
     answer = msgspec.json.decode(body or b"null") if response.status == 200 else None
     is_news, told = progress.news(answer, index)
-    return [to_json(told) + b"\n"] if is_news else None
+    return to_json(told) + b"\n" if is_news else None
 
 
-async def _tell(plan: Plan, body: list[bytes], index: int) -> None:
+async def _tell(plan: Plan, body: bytes, index: int) -> None:
     if isinstance(plan.handler, HttpHandler):
         await _tell_url(plan.handler, body, index)
         return
     words = " ".join(plan.handler)
-    # `join` releases the interpreter lock while it copies megabytes.
-    stdin = body[0] if len(body) == 1 else await asyncio.to_thread(b"".join, body)
     shown = redact_credentials(str(words))
     try:
         command = await start_command(
-            plan.handler, stdin=stdin, environment={"CONSUL_INDEX": str(index)}
+            plan.handler, stdin=body, environment={"CONSUL_INDEX": str(index)}
         )
     except CommandFailed as error:
         log.error("Failed to run watch handler: watch_handler=%s error=%s", shown, error)
@@ -242,7 +243,7 @@ async def _tell(plan: Plan, body: list[bytes], index: int) -> None:
     log.debug("watch handler output: watch_handler=%s output=%s", shown, output)
 
 
-async def _tell_url(handler: HttpHandler, body: list[bytes], index: int) -> None:
+async def _tell_url(handler: HttpHandler, body: bytes, index: int) -> None:
     headers = {
         "User-Agent": ["Consul watch"],
         "Content-Type": ["application/json"],
@@ -254,7 +255,7 @@ async def _tell_url(handler: HttpHandler, body: list[bytes], index: int) -> None
             handler.path,
             method=handler.method,
             headers=headers,
-            body=body,
+            body=[body],
             tls_skip_verify=handler.tls_skip_verify,
             timeout_s=handler.timeout_s,
             output_max=OUTPUT_BYTES,

@@ -31,13 +31,13 @@ def _write(parsed: Parsed) -> int:
             "Must provide exactly one positional argument to specify the config entry to write"
         )
     entry = _decoded(load_file(parsed.args[0]))
-    from proconsul.domain.config_entries.forms import view
     from proconsul.domain.golang.json import to_json
+    from proconsul.domain.json_view import json_view
 
     named = f"{entry.kind}/{entry.name}"
     query = {"cas": str(parsed["modify-index"])} if parsed["cas"] else {}
     try:
-        answer = connect(parsed).put("/v1/config", to_json(view(entry)), query)
+        answer = connect(parsed).put("/v1/config", to_json(json_view(entry)), query)
     except CommandError as error:
         raise CommandError(f"Error writing config entry {named}: {error}") from None
     if b"true" not in answer:
@@ -50,7 +50,8 @@ def _decoded(text: str) -> ConfigEntry:
     """Decodes HCL or JSON, which Consul treats as a dialect of HCL."""
     from proconsul.config.errors import SettingError
     from proconsul.config.sources import parse_object
-    from proconsul.domain.config_entries.forms import ConfigEntryError, from_map
+    from proconsul.domain.config_entries.entry import ConfigEntryError
+    from proconsul.domain.config_entries.forms import from_map
     from proconsul.domain.golang.weak_decode import WeakDecodeError
 
     failed = "Failed to decode config entry input"
@@ -85,7 +86,8 @@ def _read(parsed: Parsed) -> int:
 
 
 def _empty(kind: str) -> ConfigEntry:
-    from proconsul.domain.config_entries.forms import ConfigEntryError, make
+    from proconsul.domain.config_entries.entry import ConfigEntryError
+    from proconsul.domain.config_entries.forms import make
 
     try:
         return make(kind, "")
@@ -100,15 +102,15 @@ def _shown(answer: dict[str, Any]) -> str:
     """
     import msgspec
 
-    from proconsul.domain.config_entries.forms import view
     from proconsul.domain.golang.json import to_json
     from proconsul.domain.golang.weak_decode import WeakDecodeError, weak_decode
+    from proconsul.domain.json_view import json_view
 
     try:
         entry, _ = weak_decode(answer, type(_empty(answer.get("Kind", ""))))
     except WeakDecodeError as error:
         raise CommandError(str(error)) from None
-    shown = view(entry)
+    shown = json_view(entry)
     for key in _OMITTED & shown.keys():
         if not shown[key]:
             del shown[key]

@@ -114,6 +114,8 @@ def _block(value: Any, schema: Mapping[str, Any], source: str, path: str) -> Tre
 
 
 def _leaf(value: Any, kind: Kind, source: str, path: str) -> Any:
+    if kind is Kind.ANY:
+        return value
     if kind in _SCALARS:
         types = _SCALARS[kind]
         if not isinstance(value, types) or (isinstance(value, bool) and bool not in types):

@@ -13,6 +13,7 @@ from typing import Any
 from proconsul.config.errors import SettingError
 from proconsul.config.schema import CHECK, SERVICE, Kind, ListOf, MapOf
 from proconsul.domain.definitions import CheckType, DefinitionError, validate_status
+from proconsul.domain.fields import declared_fields
 from proconsul.domain.golang.decode import decode_service_definition
 from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.later_fields import WITHOUT_EFFECT, without_field, without_later_fields
@@ -21,9 +22,9 @@ from proconsul.util.goduration import format_duration_ns
 from proconsul.util.naming import go_name
 
 _SPECIAL = {
-    "id": "ID", "args": "Args", "grpc_use_tls": "GRPCUseTLS", "h2ping": "H2PING",
-    "h2ping_use_tls": "H2PingUseTLS", "tcp_use_tls": "TCPUseTLS", "os_service": "OSService",
-}  # fmt: skip
+    field.config_name: field.encode_name for field in declared_fields(CheckType) if not field.alias
+}
+"""The names of some fields of checks do not follow from `go_name`."""
 _CHECK_OF_SERVICE = _SPECIAL | {"id": "CheckID"}
 """Consul's API has two types of checks, with different names for the ID."""
 
@@ -155,16 +156,15 @@ def bootstrap_entries(
     """Returns the entries, normalised and validated. Raises SettingError with Consul's text."""
     if not raw:
         return ()
-    from proconsul.domain.config_entries.forms import ConfigEntryError, from_map
-    from proconsul.domain.config_entries.normal import normalize
-    from proconsul.domain.config_entries.validation import InvalidEntryError, validate
+    from proconsul.domain.config_entries.entry import ConfigEntryError, InvalidEntryError
+    from proconsul.domain.config_entries.forms import from_map
     from proconsul.domain.golang.weak_decode import WeakDecodeError
 
     entries = []
     for at, raw_entry in enumerate(raw):
         try:
-            entry = normalize(from_map(dict(_without_later_fields(raw_entry, at, warnings))))
-            validate(entry)
+            entry = from_map(dict(_without_later_fields(raw_entry, at, warnings))).normalize()
+            entry.validate()
         except (ConfigEntryError, InvalidEntryError, WeakDecodeError) as error:
             raise SettingError(
                 f"{_BOOTSTRAP}[{at}]: {error}",

@@ -1,16 +1,22 @@
 """Consul's configuration keys and their types.
 
-It contains only data, from `agent/config/config.go` of Consul 1.8 and later versions. A key that is missing
-here stops the agent from starting. Some keys have no effect; `config.support` lists them.
+The keys of services and checks follow from their structs. The others are from `agent/config/config.go` of
+Consul 1.8 and later versions. A key that is missing here stops the agent from starting. Some keys have no
+effect; `config.support` lists them.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import Enum
-from typing import Any
+from typing import Annotated, Any, get_args, get_origin
 
 from msgspec import Struct
+
+from proconsul.domain.base import non_optional
+from proconsul.domain.definitions import CheckDefinition, CheckType, ServiceBody
+from proconsul.domain.fields import Tag, untagged
+from proconsul.domain.later_fields import UNSUPPORTED, WITHOUT_EFFECT
 
 
 class Kind(Enum):
@@ -27,6 +33,8 @@ class Kind(Enum):
     DURATION_MAP = "map of durations"
     MAP = "map"
     MAPS = "list of maps"
+    ANY = "any"
+    """For settings whose value is never used."""
 
 
 class ListOf(Struct, frozen=True):
@@ -51,19 +59,40 @@ def _keys(kind: Kind, names: str) -> dict[str, Spec]:
     return dict.fromkeys(names.split(), kind)
 
 
-CHECK: dict[str, Spec] = {
-    **_keys(
-        _S,
-        "id name notes service_id token status http method body tcp docker_container_id shell grpc"
-        " alias_node alias_service tls_server_name udp h2ping os_service",
-    ),
-    **_keys(_D, "interval timeout ttl deregister_critical_service_after"),
-    **_keys(_B, "grpc_use_tls tls_skip_verify disable_redirects h2ping_use_tls tcp_use_tls"),
-    **_keys(_I, "output_max_size success_before_passing failures_before_warning"),
-    "failures_before_critical": _I,
-    "args": _L,
-    "header": Kind.STRS_MAP,
+_KIND_OF_TYPE: dict[Any, Kind] = {
+    str: _S,
+    bool: _B,
+    int: _I,
+    float: _F,
+    list[str]: _L,
+    dict[str, str]: Kind.STR_MAP,
+    dict[str, list[str]]: Kind.STRS_MAP,
+    dict[str, Any]: Kind.MAP,
 }
+
+
+def _section_of(struct: type) -> dict[str, Any]:
+    return {
+        field.config_name: _D if field.name.endswith("_ns") else _spec_of(field.type)
+        for field in untagged(struct, Tag.NO_CONFIG)
+    }
+
+
+def _spec_of(type_: Any) -> Any:
+    type_ = non_optional(type_)
+    origin, arguments = get_origin(type_), get_args(type_)
+    if type_ in _KIND_OF_TYPE:
+        return _KIND_OF_TYPE[type_]
+    if origin is Annotated:
+        return _spec_of(arguments[0])
+    if origin is list:
+        return ListOf(_spec_of(arguments[0]))
+    if origin is dict:
+        return MapOf(_spec_of(arguments[1]))
+    return CHECK if type_ is CheckType else _section_of(type_)
+
+
+CHECK: dict[str, Spec] = _section_of(CheckDefinition)
 """The keys of a `check` definition."""
 
 CHECK_ALIASES = {
@@ -76,53 +105,26 @@ CHECK_ALIASES = {
 }
 """Other spellings that Consul accepts in a check."""
 
-_MESH_GATEWAY: dict[str, Spec] = {"mode": _S}
-_UPSTREAM: dict[str, Spec] = {
-    **_keys(
-        _S,
-        "destination_type destination_namespace destination_name datacenter local_bind_address"
-        " destination_peer destination_partition local_bind_socket_path local_bind_socket_mode",
-    ),
-    "local_bind_port": _I,
-    "config": Kind.MAP,
-    "mesh_gateway": _MESH_GATEWAY,
-}
-_EXPOSE: dict[str, Spec] = {
-    "checks": _B,
-    "port": _I,
-    "paths": ListOf({**_keys(_I, "listener_port local_path_port"), **_keys(_S, "path protocol")}),
-}
-_SERVICE_BASE: dict[str, Spec] = {
-    **_keys(_S, "kind id name address token socket_path namespace partition"),
-    "ports": ListOf({"name": _S, "port": _I, "default": _B}),
-    "locality": Kind.STR_MAP,
-    "tags": _L,
-    "tagged_addresses": MapOf({"address": _S, "port": _I}),
-    "meta": Kind.STR_MAP,
-    "port": _I,
-    "check": CHECK,
-    "checks": ListOf(CHECK),
-    "weights": {"passing": _I, "warning": _I},
-    "enable_tag_override": _B,
-    "proxy": {
-        **_keys(_S, "destination_service_name destination_service_id local_service_address"),
-        **_keys(_S, "mode mutual_tls_mode local_service_socket_path"),
-        **_keys(Kind.MAP, "transparent_proxy access_logs"),
-        "envoy_extensions": Kind.MAPS,
-        "local_service_port": _I,
-        "config": Kind.MAP,
-        "upstreams": ListOf(_UPSTREAM),
-        "mesh_gateway": _MESH_GATEWAY,
-        "expose": _EXPOSE,
-    },
-}
-SERVICE: dict[str, Spec] = {
-    **_SERVICE_BASE,
-    "connect": {
-        "native": _B,
-        "sidecar_service": {**_SERVICE_BASE, "connect": {"native": _B}},
-    },
-}
+
+def _service_section(*, is_sidecar: bool = False) -> dict[str, Spec]:
+    """Returns the keys of `ServiceBody`, and those of later versions, which are reported by name."""
+    service = _section_of(ServiceBody)
+    service["ports"] = ListOf({"name": _S, "port": _I, "default": _B})
+    service["proxy"]["expose"]["port"] = _I
+    for path in (*WITHOUT_EFFECT, *UNSUPPORTED):
+        *parents, key = path.split(".")
+        section: Any = service
+        for name in parents:
+            section = section[name].section if isinstance(section[name], ListOf) else section[name]
+        section[key] = Kind.ANY
+    if is_sidecar:
+        del service["connect"]["sidecar_service"]
+    else:
+        service["connect"]["sidecar_service"] = _service_section(is_sidecar=True)
+    return service
+
+
+SERVICE = _service_section()
 """The keys of a `service` definition."""
 
 _GOSSIP: dict[str, Spec] = {

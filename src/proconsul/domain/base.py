@@ -16,13 +16,15 @@ from __future__ import annotations
 from contextlib import suppress
 from datetime import datetime
 from functools import cache
+from operator import attrgetter
 from types import NoneType, UnionType
-from typing import Annotated, Any, Self, TypeVar, Union, cast, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Self, TypeVar, Union, cast, get_args, get_origin
 
 import msgpack
 import msgspec
 from msgspec import UNSET, Raw, UnsetType
 
+from proconsul.domain.fields import Tag, declared_fields, untagged
 from proconsul.util.errors import WireError
 from proconsul.util.naming import go_name
 from proconsul.util.steps import Steps, run_to_completion
@@ -51,6 +53,19 @@ def wire_name(name: str) -> str:
 
 class GoStruct(msgspec.Struct, frozen=True, gc=False, rename=wire_name):
     """Base of every struct on the wire. It is immutable and has Go's names when encoded."""
+
+    FIELD_TAGS = Tag(0)
+    """The tags that all fields have in addition to their own."""
+
+    def is_same(self, other: Self) -> bool:
+        """Returns True if all fields are equal, except for Raft's indexes and those with `Tag.NO_COMPARE`."""
+        compared = _compared_values(type(self))
+        return compared(self) == compared(other)
+
+
+@cache
+def _compared_values(struct: type) -> attrgetter[object]:
+    return attrgetter(*(field.name for field in untagged(struct, Tag.NO_COMPARE)))
 
 
 class SelfMarshalled(GoStruct, frozen=True, gc=False):
@@ -262,7 +277,7 @@ def _names(type_: type[GoStruct]) -> dict[bytes, str]:
 
 @cache
 def _hints(type_: type) -> dict[str, Any]:
-    return get_type_hints(type_, include_extras=True)
+    return {field.name: field.type for field in declared_fields(type_)}
 
 
 def _builtin(value: object) -> object:

@@ -7,14 +7,13 @@ repeated: a node in each of its instances, a service's name in each tag, and the
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence, Sized
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import astuple
 
 from proconsul.domain import catalog as c
-from proconsul.domain.config_entries import kinds
-from proconsul.domain.config_entries.kinds import ConfigEntry
+from proconsul.domain.config_entries.entry import ConfigEntry
 from proconsul.util.goquote import go_quote
 
 ITEMS_MAX = 1024
@@ -35,12 +34,6 @@ _KINDS = frozenset({
 })  # fmt: skip
 """The kinds of all versions of Consul. Others are refused, since each kind leaves an index row for ever."""
 _NO_PROXY = c.ConnectProxyConfig()
-_Target: TypeAlias = (
-    kinds.ServiceRouteDestination
-    | kinds.ServiceSplit
-    | kinds.ServiceResolverRedirect
-    | kinds.ServiceResolverFailover
-)
 
 
 class Size(NamedTuple):
@@ -181,53 +174,10 @@ def excess_in_entry(entry: ConfigEntry) -> str | None:
         for name in entry.__struct_fields__
         if isinstance(value := getattr(entry, name), (dict, list))
     }
-    problem = excess(**lists) or _first_long_name(_repeated_names(entry))
+    problem = excess(**lists) or _first_long_name(entry.repeated_names())
     if problem is None and holds_more(entry, SETTINGS_MAX):
         return f"the config entry holds more than {SETTINGS_MAX} values"
-    return problem or _first_long_name(linked_names(entry))
-
-
-def _repeated_names(entry: ConfigEntry) -> Iterator[tuple[str, str]]:
-    """Yields the texts that an answer may have once for each upstream or target."""
-    yield "Name", entry.name
-    if isinstance(entry, kinds.ServiceConfigEntry):
-        yield "Protocol", entry.protocol
-        yield "ExternalSNI", entry.external_sni
-    if isinstance(entry, (kinds.ServiceConfigEntry, kinds.ProxyConfigEntry)):
-        yield "Mode", entry.mesh_gateway.mode
-
-
-def linked_names(entry: ConfigEntry) -> Iterator[tuple[str, str]]:
-    """Yields the services, datacenters and paths from which Envoy's names are made."""
-    for target in _targets(entry):
-        yield "Service", target.service
-        yield "Namespace", target.namespace
-    match entry:
-        case kinds.ServiceConfigEntry() | kinds.ProxyConfigEntry():
-            yield from (("Path", path.path) for path in entry.expose.paths or ())
-        case kinds.ServiceResolverConfigEntry():
-            yield "Datacenter", entry.redirect.datacenter if entry.redirect else ""
-            for failover in (entry.failover or {}).values():
-                yield from (("Datacenters", name) for name in failover.datacenters or ())
-        case kinds.IngressGatewayConfigEntry():
-            for listener in entry.listeners or ():
-                yield from (("Name", service.name) for service in listener.services or ())
-        case kinds.TerminatingGatewayConfigEntry():
-            yield from (("Name", service.name) for service in entry.services or ())
-        case _:
-            pass
-
-
-def _targets(entry: ConfigEntry) -> Iterable[_Target]:
-    match entry:
-        case kinds.ServiceRouterConfigEntry():
-            return [route.destination for route in entry.routes or () if route.destination]
-        case kinds.ServiceSplitterConfigEntry():
-            return entry.splits or ()
-        case kinds.ServiceResolverConfigEntry():
-            return [*(entry.failover or {}).values(), *([entry.redirect] if entry.redirect else [])]
-        case _:
-            return ()
+    return problem or _first_long_name(entry.linked_names())
 
 
 def holds_more(value: object, values_max: int) -> bool:

@@ -1,15 +1,19 @@
 """Nodes, services and checks in the catalog (`agent/structs/structs.go`).
 
-`is_same` ignores the Raft indexes. It returns False if a write would change anything else.
+Their fields also declare their forms in JSON, configuration files and filters (`domain.fields`).
 """
 
 from __future__ import annotations
 
-from typing import Any
+from operator import attrgetter
+from typing import Annotated, Any
 
 from msgspec import field
+from typing_extensions import override
 
 from proconsul.domain.base import GoStruct, Int64, Uint64
+from proconsul.domain.fields import RAFT_INDEXES, Field, Tag, untagged, with_fields
+from proconsul.domain.json_view import DurationString
 from proconsul.domain.options import QueryMeta, WriteRequest
 from proconsul.util.gocase import go_lower
 
@@ -55,16 +59,6 @@ class Node(GoStruct, frozen=True, gc=False):
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
 
-    def is_same(self, other: Node) -> bool:
-        return (
-            self.id == other.id
-            and self.node == other.node
-            and self.address == other.address
-            and self.datacenter == other.datacenter
-            and self.tagged_addresses == other.tagged_addresses
-            and self.meta == other.meta
-        )
-
     def best_address(self, *, wan: bool) -> str:
         """Returns the node's address. With `wan`, it is the one for other datacenters."""
         if wan and self.tagged_addresses:
@@ -93,30 +87,38 @@ DEFAULT_WEIGHTS = Weights(passing=1, warning=1)
 class MeshGatewayConfig(GoStruct, frozen=True, gc=False):
     """The mode in which upstream traffic leaves: "", `none`, `local` or `remote`."""
 
+    FIELD_TAGS = Tag.OMIT_EMPTY | Tag.SNAKE_CASE
+
     mode: str = ""
 
 
 class Upstream(GoStruct, frozen=True, gc=False):
+    FIELD_TAGS = Tag.SNAKE_CASE
+
     destination_type: str = ""
-    destination_namespace: str = ""
+    destination_namespace: Annotated[str, Tag.OMIT_EMPTY] = ""
     destination_name: str = ""
     datacenter: str = ""
-    local_bind_address: str = ""
+    local_bind_address: Annotated[str, Tag.OMIT_EMPTY] = ""
     local_bind_port: Int64 = 0
-    config: dict[str, Any] | None = None
+    config: Annotated[dict[str, Any] | None, Tag.NO_FILTER] = None
     mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
-    ingress_hosts: list[str] | None = None
+    ingress_hosts: Annotated[list[str] | None, Tag.NO_JSON | Tag.NO_CONFIG | Tag.NO_FILTER] = None
 
 
 class ExposePath(GoStruct, frozen=True, gc=False):
+    FIELD_TAGS = Tag.OMIT_EMPTY | Tag.SNAKE_CASE
+
     listener_port: Int64 = 0
     path: str = ""
     local_path_port: Int64 = 0
     protocol: str = ""
-    parsed_from_check: bool = False
+    parsed_from_check: Annotated[bool, Tag.KEEP_EMPTY | Tag.NO_CONFIG] = False
 
 
 class ExposeConfig(GoStruct, frozen=True, gc=False):
+    FIELD_TAGS = Tag.OMIT_EMPTY | Tag.SNAKE_CASE
+
     checks: bool = False
     paths: list[ExposePath] | None = None
 
@@ -124,21 +126,25 @@ class ExposeConfig(GoStruct, frozen=True, gc=False):
 class ConnectProxyConfig(GoStruct, frozen=True, gc=False):
     """The settings with which a proxy or gateway was registered. The catalog does not interpret `config`."""
 
+    FIELD_TAGS = Tag.OMIT_EMPTY | Tag.SNAKE_CASE
+
     destination_service_name: str = ""
     destination_service_id: str = ""
     local_service_address: str = ""
     local_service_port: Int64 = 0
-    config: dict[str, Any] | None = None
+    config: Annotated[dict[str, Any] | None, Tag.NO_FILTER] = None
     upstreams: list[Upstream] | None = None
     mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
     expose: ExposeConfig = ExposeConfig()
 
 
 class ServiceConnect(GoStruct, frozen=True, gc=False):
-    """`sidecar_service` is a definition that only agents use. In the catalog it is a `SidecarDefinition`."""
+    """`sidecar_service` is a definition that only agents use. In the catalog it is a `ServiceBody`."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY | Tag.SNAKE_CASE
 
     native: bool = False
-    sidecar_service: dict[str, Any] | None = None
+    sidecar_service: Annotated[dict[str, Any] | None, Tag.NO_FILTER] = None
 
 
 def _same_free_form(mine: ConnectProxyConfig, theirs: ConnectProxyConfig) -> bool:
@@ -166,38 +172,30 @@ def _same_types(mine: object, theirs: object) -> bool:
 class NodeService(GoStruct, frozen=True, gc=False):
     """A service instance, as an agent or a client of the catalog registers it."""
 
-    kind: str = ""
+    kind: Annotated[str, Tag.OMIT_EMPTY | Tag.NO_TXN] = ""
     id: str = ""
-    service: str = ""
-    tags: list[str] | None = None
-    address: str = ""
-    tagged_addresses: dict[str, ServiceAddress] | None = None
-    meta: dict[str, str] | None = None
+    service: Annotated[str, Tag.NO_CONFIG] = ""
+    """Definitions call it `name`."""
+    tags: Annotated[list[str] | None, Tag.NEVER_NULL | Tag.SIDECAR_INHERITS] = None
+    address: Annotated[str, Tag.SIDECAR_INHERITS] = ""
+    tagged_addresses: Annotated[dict[str, ServiceAddress] | None, Tag.OMIT_EMPTY | Tag.NO_TXN] = (
+        None
+    )
+    meta: Annotated[dict[str, str] | None, Tag.SIDECAR_INHERITS] = None
     port: Int64 = 0
     weights: Weights | None = None
     enable_tag_override: bool = False
-    proxy: ConnectProxyConfig = ConnectProxyConfig()
-    connect: ServiceConnect = ServiceConnect()
-    locally_registered_as_sidecar: bool = False
+    proxy: Annotated[ConnectProxyConfig, Tag.NO_TXN] = ConnectProxyConfig()
+    connect: Annotated[ServiceConnect, Tag.NO_TXN] = ServiceConnect()
+    locally_registered_as_sidecar: Annotated[
+        bool, Tag.NO_JSON | Tag.NO_CONFIG | Tag.NO_FILTER | Tag.NO_COMPARE | Tag.NO_TXN
+    ] = False
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
 
+    @override
     def is_same(self, other: NodeService) -> bool:
-        return (
-            self.id == other.id
-            and self.service == other.service
-            and self.tags == other.tags
-            and self.address == other.address
-            and self.port == other.port
-            and self.tagged_addresses == other.tagged_addresses
-            and self.weights == other.weights
-            and self.meta == other.meta
-            and self.enable_tag_override == other.enable_tag_override
-            and self.kind == other.kind
-            and self.proxy == other.proxy
-            and self.connect == other.connect
-            and _same_free_form(self.proxy, other.proxy)
-        )
+        return super().is_same(other) and _same_free_form(self.proxy, other.proxy)
 
     @property
     def is_gateway(self) -> bool:
@@ -213,14 +211,34 @@ class NodeService(GoStruct, frozen=True, gc=False):
 
 
 def connect_target(service: NodeService) -> str:
-    """The service (lower case) that this instance answers for in the mesh, or ""."""
+    """The service (lower case) that this instance represents in the mesh, or ""."""
     if service.kind == CONNECT_PROXY:
         return go_lower(service.proxy.destination_service_name)
     return go_lower(service.service) if service.connect.native else ""
 
 
+_COPIED_FIELDS = [
+    field
+    for field in untagged(NodeService, Tag.NO_JSON)
+    if field.name
+    not in {"kind", "id", "service", "tags", "address", "tagged_addresses", "weights", "meta"}
+]
+"""The fields of a service whose form and order are the same in `ServiceNode`."""
+_copied_values = attrgetter(*(field.name for field in _COPIED_FIELDS))
+
+
+def _prefixed(field: Field) -> Field:
+    if field.name in RAFT_INDEXES:
+        return field
+    return field._replace(name=f"service_{field.name}", encode_name=f"Service{field.encode_name}")
+
+
+@with_fields([_prefixed(field) for field in _COPIED_FIELDS])
 class ServiceNode(GoStruct, frozen=True, gc=False):
-    """A service instance and its node in one struct, for `Catalog.ServiceNodes`."""
+    """A service instance and its node in one struct, for `Catalog.ServiceNodes`.
+
+    The other fields of `NodeService` follow those below, with the prefix `service_`.
+    """
 
     id: str = ""
     node: str = ""
@@ -231,21 +249,38 @@ class ServiceNode(GoStruct, frozen=True, gc=False):
     service_kind: str = ""
     service_id: str = ""
     service_name: str = ""
-    service_tags: list[str] | None = None
+    service_tags: Annotated[list[str] | None, Tag.NEVER_NULL] = None
     service_address: str = ""
-    service_tagged_addresses: dict[str, ServiceAddress] | None = None
+    service_tagged_addresses: Annotated[dict[str, ServiceAddress] | None, Tag.OMIT_EMPTY] = None
     service_weights: Weights = Weights()
-    service_meta: dict[str, str] | None = None
-    service_port: Int64 = 0
-    service_enable_tag_override: bool = False
-    service_proxy: ConnectProxyConfig = ConnectProxyConfig()
-    service_connect: ServiceConnect = ServiceConnect()
-    create_index: Uint64 = 0
-    modify_index: Uint64 = 0
+    service_meta: Annotated[dict[str, str] | None, Tag.NEVER_NULL] = None
+
+
+def service_node(node: Node, service: NodeService) -> ServiceNode:
+    """Joins an instance with its node."""
+    return ServiceNode(
+        node.id,
+        node.node,
+        node.address,
+        node.datacenter,
+        node.tagged_addresses,
+        node.meta,
+        service.kind,
+        service.id,
+        service.service,
+        service.tags or [],
+        service.address,
+        service.tagged_addresses or None,
+        service.weights or Weights(),
+        service.meta or {},
+        *_copied_values(service),
+    )
 
 
 class HealthCheckDefinition(GoStruct, frozen=True, gc=False):
-    """Describes how a check runs. Intervals are nanoseconds on the wire and text in JSON."""
+    """Describes how a check runs."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY
 
     http: str = ""
     tls_skip_verify: bool = False
@@ -253,10 +288,10 @@ class HealthCheckDefinition(GoStruct, frozen=True, gc=False):
     method: str = ""
     body: str = ""
     tcp: str = ""
-    interval_ns: Int64 = 0
-    output_max_size: Uint64 = 0
-    timeout_ns: Int64 = 0
-    deregister_critical_service_after_ns: Int64 = 0
+    interval_ns: Annotated[DurationString, Tag.JSON_FIRST] = 0
+    output_max_size: Annotated[Uint64, Tag.JSON_FIRST] = 0
+    timeout_ns: Annotated[DurationString, Tag.JSON_FIRST] = 0
+    deregister_critical_service_after_ns: Annotated[DurationString, Tag.JSON_FIRST] = 0
     script_args: list[str] | None = None
     docker_container_id: str = ""
     shell: str = ""
@@ -294,25 +329,11 @@ class HealthCheck(GoStruct, frozen=True, gc=False):
     output: str = ""
     service_id: str = ""
     service_name: str = ""
-    service_tags: list[str] | None = None
-    type: str = ""
-    definition: HealthCheckDefinition = HealthCheckDefinition()
+    service_tags: Annotated[list[str] | None, Tag.NEVER_NULL] = None
+    type: Annotated[str, Tag.NO_COMPARE | Tag.NO_TXN] = ""
+    definition: Annotated[HealthCheckDefinition, Tag.NO_FILTER] = HealthCheckDefinition()
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
-
-    def is_same(self, other: HealthCheck) -> bool:
-        return (
-            self.node == other.node
-            and self.check_id == other.check_id
-            and self.name == other.name
-            and self.status == other.status
-            and self.notes == other.notes
-            and self.output == other.output
-            and self.service_id == other.service_id
-            and self.service_name == other.service_name
-            and self.service_tags == other.service_tags
-            and self.definition == other.definition
-        )
 
 
 class CheckServiceNode(GoStruct, frozen=True, gc=False):
@@ -320,7 +341,7 @@ class CheckServiceNode(GoStruct, frozen=True, gc=False):
 
     node: Node = Node()
     service: NodeService = NodeService()
-    checks: list[HealthCheck] | None = None
+    checks: Annotated[list[HealthCheck] | None, Tag.NEVER_NULL] = None
 
     def best_address(self, *, wan: bool) -> tuple[str, int]:
         """Returns the address and port of the instance. Without its own address, it has its node's."""
@@ -437,7 +458,7 @@ class IndexedCheckServiceNodes(QueryMeta, frozen=True, gc=False):
 
 
 class ServiceDump(IndexedCheckServiceNodes, frozen=True, gc=False):
-    """The answer of `Internal.ServiceDump`."""
+    """The response of `Internal.ServiceDump`."""
 
     versions: dict[str, tuple[int, int]] | None = None
     """With `mesh_since`: the index and the number of instances of each service, changed or not."""

@@ -12,7 +12,6 @@ from typing import Any
 from proconsul.domain import connect as ca
 from proconsul.domain.acl import requests as acl
 from proconsul.domain.base import decode, is_byte_field, is_nil
-from proconsul.domain.bounds import linked_names
 from proconsul.domain.catalog import DeregisterRequest, RegisterRequest
 from proconsul.domain.config_entries.kinds import (
     DELETE,
@@ -74,7 +73,7 @@ def check_command(type_: MessageType, body: bytes) -> None:
         op, kind, body = open_request(body)
         request: Any = decode(body, ENTRY_TYPES[kind])
         if op != DELETE:
-            _refuse_nul(request.name, *(name for _, name in linked_names(request)))
+            _refuse_nul(request.name, *(name for _, name in request.linked_names()))
             if request.kind != kind:
                 raise WireError(f"Kind must be {kind}")
     else:

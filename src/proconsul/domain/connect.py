@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any
 
 from msgspec import Raw, field
 
 from proconsul.domain.base import GoStruct, Int64, Uint64
 from proconsul.domain.federation import ZERO_TIME
+from proconsul.domain.fields import Tag
 from proconsul.domain.options import QueryMeta, WriteRequest
 
 CA_SET_ROOTS = "set-roots"
@@ -50,7 +51,7 @@ class IndexedCARoots(QueryMeta, frozen=True, gc=False):
 
 
 class CAConfiguration(GoStruct, frozen=True, gc=False):
-    cluster_id: str = ""
+    cluster_id: Annotated[str, Tag.NO_JSON] = ""
     provider: str = ""
     config: dict[str, Any] | None = None
     state: dict[str, str] | None = None
@@ -97,8 +98,8 @@ class IssuedCert(GoStruct, frozen=True, gc=False):
     private_key_pem: str = ""
     service: str = ""
     service_uri: str = ""
-    agent: str = ""
-    agent_uri: str = ""
+    agent: Annotated[str, Tag.NO_JSON] = ""
+    agent_uri: Annotated[str, Tag.NO_JSON] = ""
     raw_valid_after: Raw = ZERO_TIME
     raw_valid_before: Raw = ZERO_TIME
     create_index: Uint64 = 0

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from proconsul.domain.base import GoStruct
+from proconsul.domain.fields import Tag
 from proconsul.domain.options import QueryMeta, WriteRequest
 
 
@@ -39,4 +42,4 @@ class DatacenterMap(GoStruct, frozen=True, gc=False):
 
     datacenter: str = ""
     area_id: str = "wan"
-    coordinates: list[NodeCoordinate] | None = None
+    coordinates: Annotated[list[NodeCoordinate] | None, Tag.NEVER_NULL] = None

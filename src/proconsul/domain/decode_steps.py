@@ -18,6 +18,7 @@ import msgspec
 from msgspec import Raw
 
 from proconsul.domain.base import GoStruct, SelfMarshalled, decode, non_optional, view_of
+from proconsul.domain.fields import declared_fields
 from proconsul.util.errors import WireError
 from proconsul.util.nesting import nesting_of
 from proconsul.util.steps import Steps, Tally
@@ -362,4 +363,4 @@ def _checked_items(data: bytes | memoryview, levels_max: int) -> int:
 @cache
 def _fields(type_: type[msgspec.Struct]) -> dict[str, tuple[str, Any]]:
     """Returns (attribute, type) by the name on the wire."""
-    return {field.encode_name: (field.name, field.type) for field in msgspec.structs.fields(type_)}
+    return {field.encode_name: (field.name, field.type) for field in declared_fields(type_)}

@@ -1,16 +1,16 @@
 """Definitions of services and checks, from HTTP requests and configuration files.
 
-Follows Consul's `structs.ServiceDefinition`, `CheckDefinition` and `CheckType`. The texts of validation
+Follows Consul's `structs.ServiceDefinition`, `CheckDefinition` and `CheckType`. The messages of validation
 errors are Consul's, because clients see them.
 """
 
 from __future__ import annotations
 
 import ipaddress
-from typing import Any
+from typing import Annotated, Any
 
 from msgspec import Struct, field
-from msgspec.structs import astuple, fields, replace
+from msgspec.structs import astuple, replace
 
 from proconsul.domain.base import GoStruct, Int64, decode, encode
 from proconsul.domain.catalog import (
@@ -19,29 +19,30 @@ from proconsul.domain.catalog import (
     ConnectProxyConfig,
     HealthCheck,
     NodeService,
-    ServiceAddress,
     ServiceConnect,
-    Weights,
 )
+from proconsul.domain.fields import Alias, Tag, declared_fields, untagged, with_fields
 from proconsul.util.errors import ProconsulError, WireError
 
 
 class DefinitionError(ProconsulError):
-    """Consul would refuse this definition. The text is Consul's."""
+    """Consul would refuse this definition. The message is Consul's."""
 
 
 class UnknownIdError(ProconsulError):
-    """This agent has no such service or check. The text is Consul's and is sent to the client."""
+    """This agent has no such service or check. The message is Consul's and is sent to the client."""
 
 
 class CheckType(GoStruct, frozen=True, gc=False):
     """Describes how to run a check. It must describe exactly one kind of check (see `validate`)."""
 
+    FIELD_TAGS = Tag.SNAKE_CASE
+
     check_id: str = ""
     name: str = ""
     status: str = ""
     notes: str = ""
-    script_args: list[str] | None = None
+    script_args: Annotated[list[str] | None, Alias("args")] = None
     http: str = ""
     header: dict[str, list[str]] | None = None
     method: str = ""
@@ -55,22 +56,22 @@ class CheckType(GoStruct, frozen=True, gc=False):
     grpc: str = ""
     grpc_use_tls: bool = field(default=False, name="GRPCUseTLS")
     tls_skip_verify: bool = False
-    disable_redirects: bool = False
-    """From Consul 1.9.17 (CVE-2022-29153). The fields up to `timeout_ns` are also from later versions."""
-    tls_server_name: str = ""
+    disable_redirects: Annotated[bool, Tag.AFTER_CONSUL_1_8] = False
+    """From Consul 1.9.17 (CVE-2022-29153)."""
+    tls_server_name: Annotated[str, Tag.AFTER_CONSUL_1_8] = ""
     """The name that is sent as SNI and must be in the certificate."""
-    tcp_use_tls: bool = field(default=False, name="TCPUseTLS")
-    udp: str = ""
-    h2ping: str = field(default="", name="H2PING")
-    h2ping_use_tls: bool = field(default=True, name="H2PingUseTLS")
-    os_service: str = field(default="", name="OSService")
-    failures_before_warning: Int64 = 0
+    tcp_use_tls: Annotated[bool, Tag.AFTER_CONSUL_1_8] = field(default=False, name="TCPUseTLS")
+    udp: Annotated[str, Tag.AFTER_CONSUL_1_8] = ""
+    h2ping: Annotated[str, Tag.AFTER_CONSUL_1_8] = field(default="", name="H2PING")
+    h2ping_use_tls: Annotated[bool, Tag.AFTER_CONSUL_1_8] = field(default=True, name="H2PingUseTLS")
+    os_service: Annotated[str, Tag.AFTER_CONSUL_1_8] = field(default="", name="OSService")
+    failures_before_warning: Annotated[Int64, Tag.AFTER_CONSUL_1_8] = 0
     timeout_ns: Int64 = 0
     ttl_ns: Int64 = 0
     success_before_passing: Int64 = 0
     failures_before_critical: Int64 = 0
-    proxy_http: str = ""
-    proxy_grpc: str = ""
+    proxy_http: Annotated[str, Tag.NO_CONFIG] = ""
+    proxy_grpc: Annotated[str, Tag.NO_CONFIG] = ""
     deregister_critical_service_after_ns: Int64 = 0
     output_max_size: Int64 = 0
 
@@ -122,7 +123,7 @@ class CheckType(GoStruct, frozen=True, gc=False):
 class CheckDefinition(CheckType, frozen=True, gc=False):
     """A separate check of the node, or of the service `service_id`. Go calls `check_id` ID."""
 
-    check_id: str = field(default="", name="ID")
+    check_id: Annotated[str, Alias("id")] = field(default="", name="ID")
     service_id: str = ""
     token: str = ""
 
@@ -151,22 +152,20 @@ class ServiceDefinition(GoStruct, frozen=True, gc=False):
     token: str = ""
 
 
-class SidecarDefinition(GoStruct, frozen=True, gc=False):
-    """The type with which Consul's servers decode `Connect.SidecarService` (`structs.ServiceDefinition`)."""
+@with_fields(untagged(NodeService, Tag.NO_CONFIG))
+class ServiceBody(GoStruct, frozen=True, gc=False):
+    """A service as users define it: the fields below and those of `NodeService`
+    (`structs.ServiceDefinition`).
 
-    kind: str = ""
-    id: str = ""
+    It describes registrations with an agent, configuration files, and `Connect.SidecarService`.
+    """
+
+    FIELD_TAGS = Tag.SNAKE_CASE
+
     name: str = ""
-    tags: list[str] | None = None
-    address: str = ""
-    tagged_addresses: dict[str, ServiceAddress] | None = None
-    meta: dict[str, str] | None = None
-    port: Int64 = 0
     check: CheckType = CheckType()
     checks: list[CheckType | None] | None = None
-    weights: Weights | None = None
     token: str = ""
-    enable_tag_override: bool = False
     proxy: ConnectProxyConfig | None = None
     connect: ServiceConnect | None = None
 
@@ -177,7 +176,7 @@ class SidecarDefinition(GoStruct, frozen=True, gc=False):
 
 def _without_defaults(value: Any) -> Any:
     if isinstance(value, Struct):
-        pairs = zip(fields(value), astuple(value), strict=True)
+        pairs = zip(declared_fields(type(value)), astuple(value), strict=True)
         return {f.encode_name: _without_defaults(item) for f, item in pairs if item != f.default}
     if isinstance(value, dict):
         return {key: _without_defaults(item) for key, item in value.items()}
@@ -189,7 +188,7 @@ def with_stored_sidecar(service: NodeService) -> NodeService:
     if not (given := service.connect.sidecar_service):
         return service
     try:
-        stored = decode(encode(given), SidecarDefinition).as_stored()
+        stored = decode(encode(given), ServiceBody).as_stored()
     except WireError:  # earlier versions did not check it, and Consul could not restore it
         stored = None
     return replace(service, connect=replace(service.connect, sidecar_service=stored))
@@ -209,6 +208,6 @@ def validate_status(status: str) -> bool:
 
 
 def multierror(problems: list[str]) -> str:
-    """Returns the text of hashicorp/go-multierror for these problems."""
+    """Returns the message of hashicorp/go-multierror for these problems."""
     count = "1 error" if len(problems) == 1 else f"{len(problems)} errors"
     return f"{count} occurred:\n" + "".join(f"\t* {problem}\n" for problem in problems) + "\n"

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import Raw
 
 from proconsul.domain.base import GoStruct, Uint64, bytes_of, raw_bytes
 from proconsul.domain.catalog import CheckServiceNode, HealthCheck
+from proconsul.domain.fields import Tag
 from proconsul.domain.options import QueryMeta, QueryOptions, WriteRequest
 from proconsul.wire.gotime import ZERO_TIME_NS, decode_time, encode_time
 
@@ -24,7 +27,7 @@ class FederationState(GoStruct, frozen=True, gc=False):
     """The mesh gateways of one datacenter, which all datacenters know. There is one record per datacenter."""
 
     datacenter: str = ""
-    mesh_gateways: list[CheckServiceNode] | None = None
+    mesh_gateways: Annotated[list[CheckServiceNode] | None, Tag.OMIT_EMPTY] = None
     raw_updated_at: Raw = ZERO_TIME
     primary_modify_index: Uint64 = 0
     create_index: Uint64 = 0

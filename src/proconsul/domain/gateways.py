@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from msgspec import field
 from msgspec.structs import replace
+from typing_extensions import override
 
 from proconsul.domain.base import GoStruct, Int64, Uint64
 from proconsul.domain.catalog import HealthCheck, Node, NodeService, ServiceName
@@ -14,15 +17,18 @@ from proconsul.domain.config_entries.kinds import (
     IngressGatewayConfigEntry,
     TerminatingGatewayConfigEntry,
 )
+from proconsul.domain.fields import Tag
 from proconsul.domain.options import QueryMeta
 
 
 class GatewayService(GoStruct, frozen=True, gc=False):
     """A service behind a gateway. The name `*` also includes services that are registered later."""
 
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
     gateway: ServiceName = ServiceName()
     service: ServiceName = ServiceName()
-    gateway_kind: str = ""
+    gateway_kind: Annotated[str, Tag.KEEP_EMPTY] = ""
     port: Int64 = 0
     protocol: str = ""
     hosts: list[str] | None = None
@@ -34,6 +40,7 @@ class GatewayService(GoStruct, frozen=True, gc=False):
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
 
+    @override
     def is_same(self, other: GatewayService) -> bool:
         """Compares everything except the indexes."""
         return replace(self, create_index=0, modify_index=0, hosts=self.hosts or None) == replace(

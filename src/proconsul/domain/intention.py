@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable
-from typing import Any
+from typing import Annotated, Any
 
 from msgspec import UNSET, Raw, UnsetType, field
 from msgspec.structs import replace
@@ -16,10 +16,11 @@ from msgspec.structs import replace
 from proconsul.domain import intention_permissions
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import NIL, GoStruct, Int64, Uint64, bytes_of, raw_bytes
+from proconsul.domain.config_entries.entry import META_VALUE_LENGTH_MAX, meta_problems
 from proconsul.domain.config_entries.kinds import ServiceIntentionsConfigEntry
-from proconsul.domain.config_entries.validation import META_VALUE_LENGTH_MAX, meta_problems
 from proconsul.domain.definitions import multierror
 from proconsul.domain.errors import DomainError
+from proconsul.domain.fields import Tag
 from proconsul.domain.intention_permissions import IntentionPermission
 from proconsul.domain.mesh_requests import IntentionMatchEntry
 from proconsul.domain.options import QueryMeta, WriteRequest
@@ -67,13 +68,17 @@ class Intention(GoStruct, frozen=True, gc=False):
     raw_hash: Raw = NIL
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
-    permissions: list[IntentionPermission] | UnsetType | None = UNSET
+    permissions: Annotated[
+        list[IntentionPermission] | UnsetType | None, Tag.OMIT_EMPTY | Tag.NO_FILTER
+    ] = UNSET
     """They take the place of `action`. Without any, the encoding is that of Consul 1.8."""
-    source_peer: str | UnsetType = UNSET
-    source_sameness_group: str | UnsetType = UNSET
-    source_partition: str | UnsetType = UNSET
-    destination_partition: str | UnsetType = UNSET
-    jwt: dict[str, Any] | UnsetType | None = field(default=UNSET, name="JWT")
+    source_peer: Annotated[str | UnsetType, Tag.OMIT_EMPTY | Tag.NO_FILTER] = UNSET
+    source_sameness_group: Annotated[str | UnsetType, Tag.OMIT_EMPTY | Tag.NO_FILTER] = UNSET
+    source_partition: Annotated[str | UnsetType, Tag.OMIT_EMPTY | Tag.NO_FILTER] = UNSET
+    destination_partition: Annotated[str | UnsetType, Tag.OMIT_EMPTY | Tag.NO_FILTER] = UNSET
+    jwt: Annotated[dict[str, Any] | UnsetType | None, Tag.OMIT_EMPTY | Tag.NO_FILTER] = field(
+        default=UNSET, name="JWT"
+    )
 
     @property
     def is_foreign(self) -> bool:

@@ -10,6 +10,7 @@ from typing import Any
 from msgspec import field
 
 from proconsul.domain.base import GoStruct
+from proconsul.domain.fields import Tag
 
 ALLOW, DENY = "allow", "deny"
 SOURCE_CONSUL = "consul"
@@ -17,6 +18,8 @@ SOURCE_CONSUL = "consul"
 
 class IntentionHTTPHeaderPermission(GoStruct, frozen=True, gc=False):
     """A condition for one header. Exactly one of `present` and the patterns is set."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY
 
     name: str = ""
     present: bool = False
@@ -32,6 +35,8 @@ class IntentionHTTPHeaderPermission(GoStruct, frozen=True, gc=False):
 
 class IntentionHTTPPermission(GoStruct, frozen=True, gc=False):
     """A request matches if it fits everything that is set."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY
 
     path_exact: str = ""
     path_prefix: str = ""
@@ -61,6 +66,8 @@ class IntentionHTTPPermission(GoStruct, frozen=True, gc=False):
 
 class IntentionPermission(GoStruct, frozen=True, gc=False):
     """Allows or denies the requests that match."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY
 
     action: str = ""
     http: IntentionHTTPPermission | None = None

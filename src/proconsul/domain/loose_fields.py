@@ -14,7 +14,8 @@ import msgspec
 from msgspec import Raw
 
 from proconsul.domain.base import bytes_of, decode, encode, is_byte_field, is_nil
-from proconsul.domain.definitions import SidecarDefinition
+from proconsul.domain.definitions import ServiceBody
+from proconsul.domain.fields import declared_fields
 from proconsul.domain.validate import free_form_problem
 from proconsul.util.errors import WireError
 from proconsul.wire.gotime import is_time
@@ -39,7 +40,7 @@ def check_loose_fields(struct: msgspec.Struct, path: str = "") -> None:
         elif value and (problem := (free_form_problem(value, path + key))):
             raise WireError(problem)
         elif name == "sidecar_service":
-            connect = decode(encode(value), SidecarDefinition).connect
+            connect = decode(encode(value), ServiceBody).connect
             if connect is not None and connect.sidecar_service is not None:
                 raise WireError("A SidecarService cannot have a nested SidecarService")
 
@@ -56,7 +57,7 @@ def _loose_fields(type_: type[msgspec.Struct]) -> tuple[tuple[str, str, object],
     """Returns (attribute, name on the wire, default) of the fields that are loose or contain loose ones."""
     return tuple(
         (field.name, field.encode_name, field.default)
-        for field in msgspec.structs.fields(type_)
+        for field in declared_fields(type_)
         if field.name.startswith("raw_") or _is_loose(field.type)
     )
 

@@ -11,6 +11,7 @@ from enum import IntEnum
 from msgspec import Raw
 
 from proconsul.domain.base import NIL, GoStruct, Int64, Uint64
+from proconsul.domain.json_view import DurationString
 from proconsul.domain.options import QueryMeta, QueryOptions, WriteRequest
 
 
@@ -18,10 +19,10 @@ class AutopilotConfig(GoStruct, frozen=True, gc=False):
     """Go's `autopilot.Config`. Durations are in nanoseconds."""
 
     cleanup_dead_servers: bool = False
-    last_contact_threshold_ns: Int64 = 0
+    last_contact_threshold_ns: DurationString = 0
     max_trailing_logs: Uint64 = 0
     min_quorum: Uint64 = 0
-    server_stabilization_time_ns: Int64 = 0
+    server_stabilization_time_ns: DurationString = 0
     redundancy_zone_tag: str = ""
     disable_upgrade_migration: bool = False
     upgrade_version_tag: str = ""

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from proconsul.domain.base import GoStruct, Int64, Uint64
+from proconsul.domain.fields import Tag
 from proconsul.domain.options import QueryMeta, QueryOptions, WriteRequest
 
 SESSION_CREATE = "create"
@@ -50,7 +53,7 @@ class Session(GoStruct, frozen=True, gc=False):
     ttl: str = ""
     node_checks: list[str] | None = None
     service_checks: list[ServiceCheck] | None = None
-    checks: list[str] | None = None
+    checks: Annotated[list[str] | None, Tag.OMIT_EMPTY] = None
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
 

@@ -28,7 +28,6 @@ from typing import (
     cast,
     get_args,
     get_origin,
-    get_type_hints,
 )
 
 import msgpack
@@ -36,6 +35,7 @@ import msgspec
 
 from proconsul.domain.base import GoStruct, decode, encode, non_optional
 from proconsul.domain.decode_steps import RECORD_PIECE_BYTES, decode_record
+from proconsul.domain.fields import declared_fields
 from proconsul.util.steps import Steps
 from proconsul.wire.msgpack import pack, unpack_large, unpack_text
 
@@ -123,7 +123,7 @@ def _field_types(type_: Any) -> dict[bytes, Any] | None:
     wanted = non_optional(type_)
     if not (isinstance(wanted, type) and issubclass(wanted, GoStruct)):
         return None
-    return {field.encode_name.encode(): field.type for field in msgspec.structs.fields(wanted)}
+    return {field.encode_name.encode(): field.type for field in declared_fields(wanted)}
 
 
 def _merged(known: Any, unknown: Any) -> Any:
@@ -144,9 +144,8 @@ def _strict_decoder(type_: Any) -> msgspec.msgpack.Decoder[Any]:
 def _strict(type_: Any) -> Any:
     """Returns the same type with structs that refuse unknown fields."""
     if isinstance(type_, type) and issubclass(type_, GoStruct):
-        hints = get_type_hints(type_, include_extras=True)
         names = dict(zip(type_.__struct_fields__, type_.__struct_encode_fields__, strict=True))
-        fields = [(name, _strict(hints[name]), None) for name in names]
+        fields = [(field.name, _strict(field.type), None) for field in declared_fields(type_)]
         return msgspec.defstruct(
             type_.__name__, fields, rename=names, forbid_unknown_fields=True, gc=False
         )

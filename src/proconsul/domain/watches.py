@@ -1,4 +1,4 @@
-"""Watches: the request to repeat, whether an answer is new, and the form in which handlers get it.
+"""Watches: the request to repeat, whether a response is new, and the form in which handlers get it.
 
 Follows Consul's `api/watch`. It has no I/O: `cli.watch` sends the requests over HTTP, and `app.watches` to
 the agent itself.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Any
 
 from proconsul.domain.events import event_index
@@ -17,7 +18,7 @@ _NOTHING = object()
 
 
 class WatchError(ConfigError):
-    """The parameters do not describe a watch. The text is Consul's."""
+    """The parameters do not describe a watch. The message is Consul's."""
 
 
 def _same(value: Any) -> Any:
@@ -32,9 +33,9 @@ class Watch:
     path: str
     query: Mapping[str, Any]
     form: Callable[[Any], Any] = field(default=_same, compare=False)
-    """Converts the answer's JSON for the handlers. It depends on the type."""
+    """Converts the response's JSON for the handlers. It depends on the type."""
     by_hash: bool = False
-    """True if the hash of the answer is used instead of its index."""
+    """True if the hash of the response is used instead of its index."""
     datacenter: str = ""
     token: str = field(default="", repr=False)
     rest: Mapping[str, Any] = field(default_factory=dict)
@@ -42,14 +43,14 @@ class Watch:
 
 
 class Progress:
-    """The progress of one watch. Send the request from `query`, then pass its answer to `news`."""
+    """The progress of one watch. Send the request from `query`, then pass its response to `news`."""
 
     def __init__(self, watch: Watch, *, old_events: bool = True) -> None:
         """Without `old_events`, events from before the first request are ignored."""
         self.watch = watch
         self._old_events = old_events
         self._seen: int | str | None = None
-        """The index or hash of the last answer; None before the first one and after a failure."""
+        """The index or hash of the last response; None before the first one and after a failure."""
         self._last: Any = _NOTHING
         self._last_event: int | str | None = None
         self._failures = 0
@@ -67,18 +68,19 @@ class Progress:
         self._seen = None
         return self._failures.bit_count() == 1
 
-    def news(self, answer: Any, index: int) -> tuple[bool, Any]:
-        """Returns whether handlers should get an answer, and its form for them."""
+    def news(self, response: Any, index: int) -> tuple[bool, Any]:
+        """Returns whether handlers should get a response, and its form for them."""
         self._failures = 0
         watch = self.watch
-        state = watch.form(answer)
+        state = watch.form(response)
         if watch.type == "event":
             return self._events(state, index)
-        mark = str((answer or {}).get("ContentHash", "")) if watch.by_hash else index
+        mark = str((response or {}).get("ContentHash", "")) if watch.by_hash else index
         return self.is_news(state, mark), state
 
     def is_news(self, state: object, mark: int | str) -> bool:
-        """Returns True if handlers should get `state`, which comes from an answer with this index or hash."""
+        """Returns True if handlers should get `state`, which comes from a response with this index or
+        hash."""
         self._failures = 0
         self._seen = mark
         if state == self._last:
@@ -87,7 +89,7 @@ class Progress:
         return True
 
     def _events(self, events: list[Any], index: int) -> tuple[bool, list[Any]]:
-        """Returns the new events. The first answer counts as new even if it is empty."""
+        """Returns the new events. The first response counts as new even if it is empty."""
         self._seen = index
         last, self._last_event = self._last_event, index
         if last == index or (last is None and not self._old_events):
@@ -203,17 +205,32 @@ def _service(given: _Given) -> _Made:
     return f"/v1/health/service/{service}", query, lambda rows: list(map(_entry, rows)), False
 
 
+def in_client_order(service: dict[str, Any]) -> dict[str, Any]:
+    """Reorders the JSON of a service like `api.AgentService` of Consul's client.
+
+    That has `Meta` and `Port` before `Address`, and the indexes and the hash before `Proxy`.
+    """
+    return {key: service[key] for key in _client_keys(tuple(service))}
+
+
+@lru_cache(maxsize=64)
+def _client_keys(given: tuple[str, ...]) -> list[str]:
+    keys = list(given)
+    for moved, anchor in (
+        (("Meta", "Port"), "Address"),
+        (("CreateIndex", "ModifyIndex", "ContentHash"), "Proxy"),
+    ):
+        for key in moved:
+            if key in keys and anchor in keys:
+                keys.remove(key)
+                keys.insert(keys.index(anchor), key)
+    return keys
+
+
 def _entry(row: dict[str, Any]) -> dict[str, Any]:
     """Returns an instance with its fields in the order of Consul's client."""
-    given = row["Service"]
-    service: dict[str, Any] = {"Kind": given["Kind"]} if given.get("Kind") else {}
-    for name in ("ID", "Service", "Tags", "Meta", "Port", "Address"):
-        service[name] = given[name]
-    if given.get("TaggedAddresses"):
-        service["TaggedAddresses"] = given["TaggedAddresses"]
-    for name in ("Weights", "EnableTagOverride", "CreateIndex", "ModifyIndex", "Proxy", "Connect"):
-        service[name] = given[name]
-    checks = [_check(check) for check in row["Checks"]]
+    service = in_client_order(row["Service"])
+    checks = [check_for_client(check) for check in row["Checks"]]
     return {"Node": row["Node"], "Service": service, "Checks": checks}
 
 
@@ -222,10 +239,12 @@ def _checks(given: _Given) -> _Made:
     if service and state:
         raise WatchError("Cannot specify service and state")
     path = f"/v1/health/checks/{service}" if service else f"/v1/health/state/{state or 'any'}"
-    return path, stale, lambda rows: list(map(_check, rows)), False
+    return path, stale, lambda rows: list(map(check_for_client, rows)), False
 
 
-def _check(row: dict[str, Any]) -> dict[str, Any]:
+def check_for_client(row: dict[str, Any]) -> dict[str, Any]:
+    """Converts the JSON of a check to that of Consul's client, whose `Definition` has a fixed set of
+    fields."""
     given = row.get("Definition") or {}
     spans = ("Interval", "Timeout", "DeregisterCriticalServiceAfter")
     definition: dict[str, Any] = {name: given.get(name, "0s") for name in spans}
@@ -235,9 +254,7 @@ def _check(row: dict[str, Any]) -> dict[str, Any]:
     definition["Body"] = given.get("Body", "")
     definition["TLSSkipVerify"] = given.get("TLSSkipVerify", False)
     definition["TCP"] = given.get("TCP", "")
-    tail = ("CreateIndex", "ModifyIndex")
-    shown = {name: value for name, value in row.items() if name not in ("Definition", *tail)}
-    return {**shown, "Definition": definition, **{name: row[name] for name in tail}}
+    return row | {"Definition": definition}
 
 
 def _event(given: _Given) -> _Made:

@@ -109,7 +109,7 @@ class ServerContext:
         peers = self._raft.configuration()[0].servers
         is_ours = {server.id: server.is_proconsul for server in self._servers_for(peers)}
         found = {is_ours.get(peer.id) for peer in peers}
-        return False in found or (None in found and not self.store.intentions.has_entries())
+        return False in found or (None in found and not self.store.config_entries.has_later_kinds())
 
     @staticmethod
     def unix_ns() -> int:

@@ -18,6 +18,7 @@ from proconsul.domain.catalog import (
     NodeService,
     NodeServices,
     ServiceNode,
+    service_node,
 )
 from proconsul.state.catalog.indexes import kind_index, service_index
 from proconsul.state.catalog.services import own_addresses
@@ -28,7 +29,6 @@ from proconsul.state.catalog_results import (
     in_order,
     instances_of,
     node_info,
-    service_node,
     tags_by_service,
 )
 from proconsul.state.service_lookup import ServiceLookup

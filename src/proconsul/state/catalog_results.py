@@ -16,8 +16,6 @@ from proconsul.domain.catalog import (
     Node,
     NodeInfo,
     NodeService,
-    ServiceNode,
-    Weights,
 )
 from proconsul.state.tables import InstanceKey, NodeRows, Tables
 from proconsul.util.gocase import go_lower
@@ -126,29 +124,3 @@ def by_node(
                 count = 0
                 yield
     return found
-
-
-def service_node(node: Node, service: NodeService) -> ServiceNode:
-    """Returns an instance together with its node's data, flat."""
-    return ServiceNode(
-        node.id,
-        node.node,
-        node.address,
-        node.datacenter,
-        node.tagged_addresses,
-        node.meta,
-        service.kind,
-        service.id,
-        service.service,
-        service.tags or [],
-        service.address,
-        service.tagged_addresses or None,
-        service.weights or Weights(),
-        service.meta or {},
-        service.port,
-        service.enable_tag_override,
-        service.proxy,
-        service.connect,
-        service.create_index,
-        service.modify_index,
-    )

@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from proconsul.domain.base import decode
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.messages import open_record, open_request, snapshot_record
-from proconsul.domain.config_entries.services import related_services
 from proconsul.domain.decode_steps import decode_record
 from proconsul.domain.messages import MessageType
 from proconsul.domain.unknown_fields import Unknown, decode_whole, decode_whole_record, encode_whole
@@ -60,13 +59,12 @@ def apply(tx: Transaction, body: bytes) -> bool | None:
 def _write(
     tx: Transaction, existing: c.ConfigEntry | None, entry: c.ConfigEntry, unknown: Unknown
 ) -> None:
-    config_graph.check(tx.t, c.kind_of(entry), entry.name, entry)
+    config_graph.check(tx.t, entry.KIND, entry.name, entry)
     require_key(entry.name, "config entry")
     gateways.entry_written(tx, existing, entry, tx.index)
     created = tx.index if existing is None else existing.create_index
     _insert(tx, replace(entry, create_index=created, modify_index=tx.index), unknown)
-    tx.bump(_index_of(c.kind_of(entry)))
-    tx.touch(_index_of(c.kind_of(entry)))
+    _note_change(tx, entry.KIND)
 
 
 def _delete(tx: Transaction, kind: str, name: str) -> None:
@@ -74,8 +72,16 @@ def _delete(tx: Transaction, kind: str, name: str) -> None:
     gateways.entry_deleted(tx, kind, name)
     _clear(tx, entry_key(kind, name))
     tx.remove(tx.t.config_entries, entry_key(kind, name))
-    tx.bump(_index_of(kind))
-    tx.touch(_index_of(kind))
+    _note_change(tx, kind)
+
+
+def _note_change(tx: Transaction, kind: str) -> None:
+    """The index of `service-intentions` also records the last change of any kind that Consul 1.8 lacks."""
+    for index in sorted(
+        {_index_of(kind), INTENTION_ENTRIES if kind in c.LATER_KINDS else CONFIG_ENTRIES}
+    ):
+        tx.bump(index)
+        tx.touch(index)
 
 
 def _index_of(kind: str) -> str:
@@ -84,10 +90,10 @@ def _index_of(kind: str) -> str:
 
 def _insert(tx: Transaction, entry: c.ConfigEntry, unknown: Unknown) -> None:
     """Inserts or replaces an entry that has its indexes."""
-    key = entry_key(c.kind_of(entry), entry.name)
+    key = entry_key(entry.KIND, entry.name)
     _clear(tx, key)
     tx.put(tx.t.config_entries, key, entry)
-    for service in related_services(entry):
+    for service in entry.related_services():
         tx.put(tx.group(tx.t.config_references, service), key, None)
     if unknown:
         tx.put(tx.t.unknown, (_RECORD, key), unknown)
@@ -96,7 +102,7 @@ def _insert(tx: Transaction, entry: c.ConfigEntry, unknown: Unknown) -> None:
 def _clear(tx: Transaction, key: tuple[str, str]) -> None:
     """Removes what is kept beside an entry."""
     entry = tx.t.config_entries.get(key)
-    for service in () if entry is None else related_services(entry):
+    for service in () if entry is None else entry.related_services():
         tx.ungroup(tx.t.config_references, service, key)
     if (_RECORD, key) in tx.t.unknown:
         tx.remove(tx.t.unknown, (_RECORD, key))
@@ -139,7 +145,7 @@ class ConfigEntryQueries:
         self._tables, self._watches = tables, watches
 
     def all(self, kind: str = "") -> QueryResult[list[c.ConfigEntry]]:
-        """Returns the entries of one kind, or of all kinds that Consul 1.8 knows, sorted by kind and name."""
+        """Returns the entries of one kind, or of all kinds but intentions, sorted by kind and name."""
         kinds = {kind} if kind else c.ENTRY_TYPES.keys() - {c.SERVICE_INTENTIONS}
         rows = self._tables().config_entries
         keys = sorted(key for key in rows if key[0] in kinds)
@@ -152,6 +158,15 @@ class ConfigEntryQueries:
     def find(self, kind: str, name: str) -> c.ConfigEntry | None:
         """Does the same as `get` without an index and a watch, which cost more than the lookup."""
         return self._tables().config_entries.get(entry_key(kind, name))
+
+    def had_later_kinds(self) -> bool:
+        """Returns True if an entry that Consul 1.8 cannot read was ever written."""
+        return INTENTION_ENTRIES in self._tables().index
+
+    def has_later_kinds(self) -> bool:
+        """Returns True if an entry exists that Consul 1.8 cannot read."""
+        keys = self._tables().config_entries
+        return self.had_later_kinds() and any(kind in c.LATER_KINDS for kind, _ in keys)
 
     def leading_to(self, service: str) -> list[str]:
         """Returns the service and all services whose discovery chains reach it, in lower case."""
@@ -168,7 +183,7 @@ class ConfigEntryQueries:
 
     def of_type(self, type_: type[E], name: str) -> QueryResult[E | None]:
         """Returns one entry, given its struct."""
-        return cast("QueryResult[E | None]", self.get(c.KINDS[type_], name))
+        return cast("QueryResult[E | None]", self.get(type_.KIND, name))
 
     def _answer(self, kind: str, value: T) -> QueryResult[T]:
         index = max(self._tables().max_index(_index_of(kind)), 1)

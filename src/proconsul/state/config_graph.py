@@ -10,7 +10,6 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from proconsul.domain.config_entries import kinds as c
-from proconsul.domain.config_entries.services import related_services
 from proconsul.domain.discovery_chain.graph import ChainError, Graph
 from proconsul.domain.discovery_chain.types import RESOLVER, ChainEntries
 from proconsul.state.errors import StateError
@@ -54,7 +53,7 @@ def check(tables: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) 
 def _as_consul_loads(service: str, entries: ChainEntries) -> ChainEntries:
     """Hides a service's splitter and resolver if its router spells the name differently, as Consul does."""
     router = entries.router(service)
-    if router is None or router.name == service or service in related_services(router):
+    if router is None or router.name == service or service in router.related_services():
         return entries
     return replace(
         entries,
@@ -82,7 +81,7 @@ def affected_chains(
 ) -> tuple[set[str], list[c.IngressGatewayConfigEntry]]:
     """The services whose chains, and the ingress gateways whose listeners, a change may break."""
     if isinstance(proposed, c.IngressGatewayConfigEntry):
-        return related_services(proposed), [proposed]
+        return proposed.related_services(), [proposed]
     entries, services = tables.config_entries, set[str]()
     if kind == c.PROXY_DEFAULTS:
         others = list(entries.values())
@@ -92,7 +91,7 @@ def affected_chains(
     services.update(entry.name for entry in others if isinstance(entry, _OF_CHAINS))
     gateways = [entry for entry in others if isinstance(entry, c.IngressGatewayConfigEntry)]
     for gateway in gateways:
-        services |= related_services(gateway)
+        services |= gateway.related_services()
     return services, gateways
 
 

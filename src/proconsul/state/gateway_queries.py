@@ -12,7 +12,7 @@ from proconsul.domain.config_entries.kinds import (
     ProxyConfigEntry,
     ServiceConfigEntry,
 )
-from proconsul.domain.config_entries.services import protocol_of
+from proconsul.domain.config_entries.service_defaults import protocol_of
 from proconsul.domain.gateways import GatewayService
 from proconsul.state.catalog_queries import CatalogQueries
 from proconsul.state.config_entries import ConfigEntryQueries

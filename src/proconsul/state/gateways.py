@@ -13,7 +13,6 @@ from proconsul.domain.config_entries.kinds import (
     TERMINATING_GATEWAY,
     WILDCARD,
     ConfigEntry,
-    kind_of,
 )
 from proconsul.domain.gateways import GatewayService, services_behind
 from proconsul.state.tables import GATEWAY_SERVICES, InstanceKey
@@ -28,7 +27,7 @@ def entry_written(
     tx: Transaction, existing: ConfigEntry | None, entry: ConfigEntry, index: int
 ) -> None:
     """Must be called before a config entry is written. The gateway's services get `index`."""
-    if kind_of(entry) not in _KINDS:
+    if entry.KIND not in _KINDS:
         return
     if existing is not None and _links(existing) == _links(entry):
         return
@@ -47,7 +46,7 @@ def entry_written(
 
 def _links(entry: ConfigEntry) -> object:
     """Returns the part of a gateway's entry that Consul compares to find out if the table must change."""
-    return getattr(entry, "listeners" if kind_of(entry) == INGRESS_GATEWAY else "services")
+    return getattr(entry, "listeners" if entry.KIND == INGRESS_GATEWAY else "services")
 
 
 def entry_deleted(tx: Transaction, kind: str, name: str) -> None:

@@ -97,15 +97,6 @@ class IntentionQueries:
         ]
         return self._answer(Stored(list(INTENTIONS.rows(t).values()), entries))
 
-    def had_entries(self) -> bool:
-        """Returns True if a `service-intentions` entry was ever written."""
-        return INTENTION_ENTRIES in self._tables().index
-
-    def has_entries(self) -> bool:
-        """Returns True if a `service-intentions` entry exists."""
-        keys = self._tables().config_entries
-        return self.had_entries() and any(kind == SERVICE_INTENTIONS for kind, _ in keys)
-
     def entry(self, destination: str) -> ServiceIntentionsConfigEntry | None:
         """Returns the entry of a destination. The case of letters does not matter."""
         entry = self._tables().config_entries.get(entry_key(SERVICE_INTENTIONS, destination))

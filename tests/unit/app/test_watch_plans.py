@@ -10,8 +10,7 @@ from typing import Any
 
 import pytest
 
-from proconsul.app.watch_bodies import formed_list
-from proconsul.app.watches import HttpHandler, Plan, Watches, parse_plans
+from proconsul.app.watches import HttpHandler, Plan, Watches, _convert_long, parse_plans
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.kv import DirEntry, IndexedDirEntries
 from proconsul.domain.watches import WatchError, parse_watch
@@ -21,7 +20,6 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
-from proconsul.util.steps import run_to_completion
 
 KEY = {"type": "key", "key": "a"}
 
@@ -170,14 +168,10 @@ def test_they_need_http() -> None:
 
 @pytest.mark.parametrize("size", [1, 7, 100, 10_000])
 @pytest.mark.parametrize("count", [0, 1, 30])
-def test_a_long_list_is_converted_portion_by_portion(size: int, count: int) -> None:
+def test_a_long_list_is_converted_like_a_short_one(size: int, count: int) -> None:
     watch = parse_watch({"type": "keyprefix", "prefix": "a"})
     indexes = {"CreateIndex": 1, "ModifyIndex": 2, "LockIndex": 0, "Flags": (1 << 64) - 1}
     rows = [{"Key": f'a"}},{{<{number}', "Value": None, **indexes} for number in range(count)]
     body = to_json(rows)
     portions = [body[at : at + size] for at in range(0, len(body), size)]
-    assert (
-        b"".join(run_to_completion(formed_list(watch, portions)))
-        == to_json(watch.form(rows)) + b"\n"
-    )
-    assert len(list(formed_list(watch, portions))) >= count
+    assert _convert_long(watch, portions)[0] == to_json(watch.form(rows)) + b"\n"

@@ -100,11 +100,11 @@ LIMITS = [
     ("Connections to a gRPC", "60 s", "interfaces.xds.server:IDLE_S", 60),
     ("Resources in one response", "4 MiB", "interfaces.xds.type_state:RESPONSE_BYTES_MAX", 4 * MIB),
     ("Rules of intentions", "4 MiB", "envoy.encoding:RESOURCE_BYTES_MAX", 4 * MIB),
-    ("Errors that are", "4,096", "domain.config_entries.validation:META_ERROR_CHARS_MAX", 4096),
+    ("Errors that are", "4,096", "domain.config_entries.entry:META_ERROR_CHARS_MAX", 4096),
     (
         "Denials in",
         "65,536",
-        "domain.config_entries.intention_rules:REPEATED_DENIAL_CHARS_MAX",
+        "domain.config_entries.service_intentions:REPEATED_DENIAL_CHARS_MAX",
         65_536,
     ),
     ("A service, namespace", "1,024", "domain.bounds:NAME_CHARS_MAX", 1024),

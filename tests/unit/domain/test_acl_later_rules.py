@@ -8,7 +8,6 @@ from proconsul.domain.acl.authorizers import authorizer
 from proconsul.domain.acl.rules import RulesError, Syntax, parse_rules
 from proconsul.domain.acl.types import MANAGEMENT_RULES
 from proconsul.domain.config_entries.forms import make
-from proconsul.domain.config_entries.services import can_write
 
 
 @pytest.mark.parametrize(
@@ -26,7 +25,7 @@ def test_the_mesh_rule_wins_over_the_operator_rule(policies: list[str], allowed:
     token = authorizer(map(parse_rules, policies), default_allow=False)
     assert token.writes_anything() or not allowed
     for kind in ("proxy-defaults", "ingress-gateway", "terminating-gateway"):
-        assert can_write(make(kind, "global"), token) is allowed
+        assert make(kind, "global").can_write(token) is allowed
 
 
 def test_a_denial_in_capitals_denies() -> None:

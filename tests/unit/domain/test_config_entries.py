@@ -12,7 +12,8 @@ from typing_extensions import override
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.base import decode, encode
 from proconsul.domain.config_entries import kinds as c
-from proconsul.domain.config_entries.forms import ConfigEntryError, from_map, view
+from proconsul.domain.config_entries.entry import ConfigEntryError, InvalidEntryError
+from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.messages import (
     ConfigEntryRequest,
     ConfigEntryResponse,
@@ -22,11 +23,10 @@ from proconsul.domain.config_entries.messages import (
     UpstreamConfig,
     pack,
 )
-from proconsul.domain.config_entries.normal import normal_weight, normalize
-from proconsul.domain.config_entries.services import can_read, can_write, related_services
-from proconsul.domain.config_entries.validation import InvalidEntryError, validate
+from proconsul.domain.config_entries.service_splitter import normal_weight
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.golang.weak_decode import WeakDecodeError
+from proconsul.domain.json_view import json_view
 from proconsul.domain.mesh_requests import ServiceId
 from proconsul.wire import msgpack
 
@@ -47,8 +47,8 @@ ALL = [ROUTER, SPLITTER, PROXY, RESOLVER, INGRESS, EXIT, SERVICE]
 
 
 def made(raw: dict[str, Any]) -> c.ConfigEntry:
-    entry = normalize(from_map(raw))
-    validate(entry)
+    entry = from_map(raw).normalize()
+    entry.validate()
     return entry
 
 
@@ -62,7 +62,7 @@ def test_names_in_any_spelling_and_weak_types() -> None:
             "destination": {"num_retries": "3", "retry_on_status_codes": 503,
                             "request_timeout": 1e9}}}
     )  # fmt: skip
-    (route,) = view(entry)["Routes"]
+    (route,) = json_view(entry)["Routes"]
     assert route == {
         "Match": {"HTTP": {"PathPrefix": "/", "QueryParam": [{"Name": "q", "Present": True}]}},
         "Destination": {"RequestTimeout": "1s", "NumRetries": 3, "RetryOnStatusCodes": [503]},
@@ -71,7 +71,7 @@ def test_names_in_any_spelling_and_weak_types() -> None:
 
 def test_a_canonical_name_wins_over_an_alias() -> None:
     entry = from_map({"Kind": "service-defaults", "external_sni": "b", "ExternalSNI": "a"})
-    assert view(entry)["ExternalSNI"] == "a"
+    assert json_view(entry)["ExternalSNI"] == "a"
 
 
 def test_negative_numbers_of_unsigned_fields_stay_unsigned() -> None:
@@ -114,13 +114,13 @@ def test_numbers_that_could_not_be_read_again_are_refused(port: Any) -> None:
 
 
 def test_the_json_omits_what_go_omits() -> None:
-    assert to_json(view(made(PROXY))) == (
+    assert to_json(json_view(made(PROXY))) == (
         b'{"Kind":"proxy-defaults","Name":"global","Config":{"n":1.5,"protocol":"http"},'
         b'"MeshGateway":{},"Expose":{},"CreateIndex":0,"ModifyIndex":0}'
     )
-    shown = view(made(RESOLVER | {"ConnectTimeout": "15s"}))
+    shown = json_view(made(RESOLVER | {"ConnectTimeout": "15s"}))
     assert list(shown)[:3] == ["ConnectTimeout", "Kind", "Name"], "Go's embedding writes it first"
-    assert view(from_map({"Kind": "ingress-gateway"}))["Listeners"] is None
+    assert json_view(from_map({"Kind": "ingress-gateway"}))["Listeners"] is None
 
 
 # -- rules
@@ -164,14 +164,14 @@ def test_what_must_not_be_written(raw: dict[str, Any], text: str) -> None:
 def test_normalisation() -> None:
     assert made(SERVICE | {"Protocol": "HTTP"}).protocol == "http"  # type: ignore[union-attr]
     assert made(PROXY | {"Name": ""}).name == "global"
-    route = view(made(ROUTER))["Routes"][0]
+    route = json_view(made(ROUTER))["Routes"][0]
     assert route["Match"]["HTTP"]["Methods"] == ["GET"]
     assert route["Destination"]["Namespace"] == "default", "only beside methods, as in Consul"
-    assert view(made(INGRESS))["Listeners"][0]["Protocol"] == "tcp"
+    assert json_view(made(INGRESS))["Listeners"][0]["Protocol"] == "tcp"
 
 
 def test_related_services() -> None:
-    found = {raw["Kind"]: related_services(made(raw)) for raw in ALL}
+    found = {raw["Kind"]: made(raw).related_services() for raw in ALL}
     assert found["service-router"] == {"web", "api"}
     assert found["service-splitter"] == found["service-resolver"] == {"api"}
     assert found["ingress-gateway"] == {"web"}
@@ -199,15 +199,15 @@ class Limited(AllowAll):
 
 def test_rights() -> None:
     router, service = made(ROUTER), made(SERVICE)
-    assert not can_write(router, Limited("web", "web")), "it must read where the routes lead"
-    assert can_write(router, Limited("web api", "web"))
-    assert can_write(service, Limited("", "web"))
-    assert not can_write(service, Limited("web", ""))
+    assert not router.can_write(Limited("web", "web")), "it must read where the routes lead"
+    assert router.can_write(Limited("web api", "web"))
+    assert service.can_write(Limited("", "web"))
+    assert not service.can_write(Limited("web", ""))
     for gateway in (made(INGRESS), made(EXIT), made(PROXY)):
-        assert not can_write(gateway, Limited("in out web", "in out web global"))
-        assert can_write(gateway, Limited(operator=True))
-    assert can_read(made(PROXY), Limited())
-    assert not can_read(router, Limited())
+        assert not gateway.can_write(Limited("in out web", "in out web global"))
+        assert gateway.can_write(Limited(operator=True))
+    assert made(PROXY).can_read(Limited())
+    assert not router.can_read(Limited())
 
 
 # -- messages

@@ -8,8 +8,7 @@ import pytest
 
 from proconsul.domain.base import decode, encode
 from proconsul.domain.config_entries import kinds as c
-from proconsul.domain.config_entries.forms import from_map, view
-from proconsul.domain.config_entries.normal import normalize
+from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.discovery_chain.compile import compile_chain, customization_hash
 from proconsul.domain.discovery_chain.graph import ChainError
 from proconsul.domain.discovery_chain.types import (
@@ -18,6 +17,7 @@ from proconsul.domain.discovery_chain.types import (
     CompileRequest,
     DiscoveryChainResponse,
 )
+from proconsul.domain.json_view import json_view
 
 HTTP = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
 
@@ -27,7 +27,7 @@ def compiled(*entries: dict[str, Any], **request: Any) -> CompiledDiscoveryChain
 
 
 def question(*entries: dict[str, Any], **request: Any) -> tuple[CompileRequest, ChainEntries]:
-    made = [normalize(from_map(entry)) for entry in entries]
+    made = [from_map(entry).normalize() for entry in entries]
 
     def lookup(type_: type) -> Any:
         return {one.name: one for one in made if isinstance(one, type_)}.get
@@ -55,7 +55,7 @@ def splitter(name: str, *splits: tuple[float, str]) -> dict[str, Any]:
 
 
 def test_without_entries_a_name_means_itself() -> None:
-    assert view(compiled()) == {
+    assert json_view(compiled()) == {
         "ServiceName": "main", "Namespace": "default", "Datacenter": "dc1", "Protocol": "tcp",
         "StartNode": "resolver:main.default.dc1",
         "Nodes": {"resolver:main.default.dc1": {
@@ -102,7 +102,7 @@ def test_routes_and_the_one_for_all_that_is_left() -> None:
         "resolver:a.default.dc1",
         "resolver:main.default.dc1",
     ]
-    last = view(node)["Routes"][-1]["Definition"]
+    last = json_view(node)["Routes"][-1]["Definition"]
     assert last == {
         "Match": {"HTTP": {"PathPrefix": "/"}},
         "Destination": {"Service": "main", "Namespace": "default"},

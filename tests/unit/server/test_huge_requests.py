@@ -25,6 +25,7 @@ from proconsul.domain.base import encode, non_optional, raw_bytes
 from proconsul.domain.bounds import ITEMS_MAX, NAME_CHARS_MAX
 from proconsul.domain.config_entries import kinds
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.fields import declared_fields
 from proconsul.domain.loose_fields import check_loose_fields
 from proconsul.domain.options import QueryOptions
 from proconsul.net.stream import PeerInfo
@@ -101,7 +102,7 @@ def variants(type_: Any, valid: Any, texts: tuple[str, ...], counts: tuple[int, 
             yield from ((f"{{}} of {len(text)}", {text: _item(inner, 0)}) for text in texts)
     elif isinstance(type_, type) and issubclass(type_, msgspec.Struct):
         valid = valid or VALID_ITEMS.get(type_.__name__, {})
-        for field in msgspec.structs.fields(type_):
+        for field in declared_fields(type_):
             key = field.encode_name
             for path, value in deeper(field.type, valid.get(key)):
                 yield f".{key}{path}", {**valid, key: value}

@@ -18,7 +18,6 @@ from proconsul.domain.config_entries.kinds import (
     ServiceResolverRedirect,
 )
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.config_entries.normal import normalize
 from proconsul.domain.discovery_chain.types import ChainEntries
 from proconsul.domain.kv import DirEntry, KVSRequest
 from proconsul.domain.messages import MessageType, encode_command
@@ -76,7 +75,7 @@ def test_a_config_entry_is_soon_judged_where_thousands_of_services_are_behind_it
     def write(entry: dict[str, Any]) -> float:
         nonlocal index
         index += 1
-        request = ConfigEntryRequest(UPSERT, "dc1", normalize(from_map(entry)), "")
+        request = ConfigEntryRequest(UPSERT, "dc1", from_map(entry).normalize(), "")
         command = encode_command(MessageType.CONFIG_ENTRY, request)
         began = time.thread_time()
         assert fsm.apply(index, command) is True
@@ -98,7 +97,7 @@ def test_a_config_entry_is_soon_judged_where_a_long_row_of_redirects_is_behind_i
         entry = ServiceResolverConfigEntry(name=f"s{number}", redirect=onward)
         fsm.store.tables.config_entries["service-resolver", entry.name] = entry
     first = from_map({"Kind": "service-resolver", "Name": "s", "Redirect": {"Service": "s0"}})
-    request = ConfigEntryRequest(UPSERT, "dc1", normalize(first), "")
+    request = ConfigEntryRequest(UPSERT, "dc1", first.normalize(), "")
     command = encode_command(MessageType.CONFIG_ENTRY, request)
 
     def writing() -> float:
@@ -145,7 +144,7 @@ def test_config_entries_that_have_nothing_to_do_with_a_change_are_not_looked_at(
         nonlocal index
         index += 1
         entry = {"Kind": "service-resolver", "Name": name, "Redirect": {"Service": leads_to}}
-        request = ConfigEntryRequest(UPSERT, "dc1", normalize(from_map(entry)), "")
+        request = ConfigEntryRequest(UPSERT, "dc1", from_map(entry).normalize(), "")
         assert fsm.apply(index, encode_command(MessageType.CONFIG_ENTRY, request)) is True
 
     config_graph_compiled = config_graph.compiled

@@ -8,7 +8,6 @@ from proconsul.domain.base import encode
 from proconsul.domain.catalog import DeregisterRequest, NodeService, RegisterRequest
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.config_entries.normal import normalize
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.state.fsm import Fsm
 from proconsul.util.steps import run_to_completion
@@ -32,7 +31,7 @@ class World:
         return self.fsm.apply(self.index, encode_command(type_, request))
 
     def entry(self, raw: dict[str, Any], op: str = "upsert") -> Any:
-        request = ConfigEntryRequest(op, "dc1", normalize(from_map(raw)))
+        request = ConfigEntryRequest(op, "dc1", from_map(raw).normalize())
         return self.apply(MessageType.CONFIG_ENTRY, request)
 
     def register(self, name: str, kind: str = "") -> None:
@@ -146,7 +145,7 @@ def test_entries_as_the_log_has_them_are_refused_as_a_whole() -> None:
     wrong = [{"Port": 8, "Protocol": "tcp", "Services": [{"Name": "web"}]}]
     assert "does not match" in str(w.entry(EDGE | {"Listeners": wrong}))
     assert w.behind("edge") == before
-    assert encode(ConfigEntryRequest("upsert", "dc1", normalize(from_map(EDGE))))
+    assert encode(ConfigEntryRequest("upsert", "dc1", from_map(EDGE).normalize()))
 
 
 def test_an_entry_without_a_name_is_refused_as_by_memdb() -> None:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.catalog import CONNECT_PROXY, NodeService
 from proconsul.domain.definitions import CheckType, DefinitionError, ServiceDefinition, multierror
+from proconsul.domain.fields import Tag, tagged
 from proconsul.domain.golang.decode import decode_service_definition
 from proconsul.domain.validate import check_service, check_service_meta
 from proconsul.util.address import host_port
@@ -58,14 +59,17 @@ def expanded(
 
 def _sidecar(service: NodeService, given: NodeService) -> NodeService:
     proxy = given.proxy
+    inherited = {
+        field.name: value
+        for field in tagged(NodeService, Tag.SIDECAR_INHERITS)
+        if not getattr(given, field.name) and (value := getattr(service, field.name))
+    }
     return replace(
         given,
         id=sidecar_id(service.id),
         kind=given.kind or CONNECT_PROXY,
         service=given.service or f"{service.service}-sidecar-proxy",
-        address=given.address or service.address,
-        meta=given.meta or (dict(service.meta) if service.meta else given.meta),
-        tags=given.tags or (list(service.tags) if service.tags else given.tags),
+        **inherited,
         locally_registered_as_sidecar=True,
         proxy=replace(
             proxy,

@@ -9,14 +9,10 @@ import msgspec
 from proconsul.domain.base import wire_name
 from proconsul.domain.catalog import HealthCheck, NodeService
 from proconsul.domain.definitions import CheckType
+from proconsul.domain.fields import Tag, untagged
 
 REMOTE, LOCAL = "remote", "local"
 """Where a definition came from: HTTP, or the agent's configuration."""
-_LATER_FIELDS = {
-    "DisableRedirects": False, "TLSServerName": "", "TCPUseTLS": False, "UDP": "", "H2PING": "",
-    "H2PingUseTLS": True, "OSService": "", "FailuresBeforeWarning": 0,
-}  # fmt: skip
-"""Fields of checks that Consul 1.8 does not know, with their defaults. Defaults are not written."""
 
 
 class StoredService(msgspec.Struct, frozen=True, rename=wire_name):
@@ -63,21 +59,24 @@ class StoredReport(msgspec.Struct, frozen=True, rename=wire_name):
 
 def service_file(service: NodeService, token: str) -> Any:
     """The file of a service that was registered over HTTP."""
-    stored = msgspec.to_builtins(
-        StoredService(service, token, REMOTE, service.locally_registered_as_sidecar)
-    )
-    for upstream in stored["Service"]["Proxy"]["Upstreams"] or ():
-        # Consul does not read a file at all if it has a field that Consul neither shows nor accepts.
-        del upstream["IngressHosts"]
-    return stored
+    return _to_json(StoredService(service, token, REMOTE, service.locally_registered_as_sidecar))
 
 
 def check_file(check: HealthCheck, how: CheckType | None, token: str, source: str) -> Any:
     """The file of a check. `how` is None for maintenance, which nothing runs."""
     fields = {name: getattr(check, name) for name in StoredHealth.__struct_fields__}
-    stored = msgspec.to_builtins(StoredCheck(StoredHealth(**fields), how, token, source))
-    if how is not None:
-        for name, unset in _LATER_FIELDS.items():
-            if stored["ChkType"][name] == unset:
-                del stored["ChkType"][name]
-    return stored
+    return _to_json(StoredCheck(StoredHealth(**fields), how, token, source))
+
+
+def _to_json(value: Any) -> Any:
+    """Converts structs to maps without the fields for which Consul 1.8 would refuse the whole file."""
+    if isinstance(value, list):
+        return [_to_json(item) for item in value]
+    if not isinstance(value, msgspec.Struct):
+        return value
+    return {
+        field.encode_name: _to_json(item)
+        for field in untagged(type(value), Tag.NO_JSON)
+        if (item := getattr(value, field.name)) is not msgspec.UNSET
+        and not (Tag.AFTER_CONSUL_1_8 in field.tags and item == field.default)
+    }

@@ -13,7 +13,7 @@ from proconsul.diagnostics.inventory.inquiry import Gap
 from proconsul.domain import catalog
 from proconsul.domain import intention as ixn
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.config_entries.kinds import WILDCARD, ConfigEntry, kind_of
+from proconsul.domain.config_entries.kinds import WILDCARD, ConfigEntry
 from proconsul.domain.gateways import services_behind
 from proconsul.domain.mesh_rules import grant_of
 from proconsul.domain.operator import RaftServer
@@ -61,7 +61,7 @@ class Datacenter:
         for row in instances:
             self._add(row)
         for entry in entries:
-            self.entries[kind_of(entry), go_lower(entry.name)] = entry
+            self.entries[entry.KIND, go_lower(entry.name)] = entry
             for link in services_behind(entry):
                 if link.gateway_kind == catalog.TERMINATING_GATEWAY:
                     gateways = self.services.get(go_lower(entry.name), ())

@@ -9,13 +9,15 @@ from __future__ import annotations
 import hashlib
 from functools import cache
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import Annotated, Any, TypeVar
 
 from msgspec import Raw
 from msgspec.structs import replace
 
 from proconsul.domain.base import NIL, GoStruct, Int64, Uint64, bytes_of, raw_bytes
 from proconsul.domain.federation import ZERO_TIME
+from proconsul.domain.fields import Tag
+from proconsul.domain.json_view import DurationString
 from proconsul.wire.gotime import ZERO_TIME_NS, decode_time
 
 POLICY_MANAGEMENT_ID = "00000000-0000-0000-0000-000000000001"
@@ -76,7 +78,7 @@ class ACLServiceIdentity(GoStruct, frozen=True, gc=False):
     """Gives all permissions that a service needs, in the named datacenters, or in all if none is named."""
 
     service_name: str = ""
-    datacenters: list[str] | None = None
+    datacenters: Annotated[list[str] | None, Tag.OMIT_EMPTY] = None
 
 
 class ACLNodeIdentity(GoStruct, frozen=True, gc=False):
@@ -92,16 +94,16 @@ class ACLToken(GoStruct, frozen=True, gc=False):
     accessor_id: str = ""
     secret_id: str = ""
     description: str = ""
-    policies: list[ACLLink] | None = None
-    roles: list[ACLLink] | None = None
-    service_identities: list[ACLServiceIdentity] | None = None
-    node_identities: list[ACLNodeIdentity] | None = None
-    type: str = ""
-    rules: str = ""
+    policies: Annotated[list[ACLLink] | None, Tag.OMIT_EMPTY] = None
+    roles: Annotated[list[ACLLink] | None, Tag.OMIT_EMPTY] = None
+    service_identities: Annotated[list[ACLServiceIdentity] | None, Tag.OMIT_EMPTY] = None
+    node_identities: Annotated[list[ACLNodeIdentity] | None, Tag.OMIT_EMPTY] = None
+    type: Annotated[str, Tag.NO_JSON] = ""
+    rules: Annotated[str, Tag.OMIT_EMPTY] = ""
     local: bool = False
-    auth_method: str = ""
-    raw_expiration_time: Raw = NIL
-    expiration_ttl_ns: Int64 = 0
+    auth_method: Annotated[str, Tag.OMIT_EMPTY] = ""
+    raw_expiration_time: Annotated[Raw, Tag.OMIT_EMPTY] = NIL
+    expiration_ttl_ns: Annotated[Int64, Tag.OMIT_EMPTY] = 0
     raw_create_time: Raw = ZERO_TIME
     raw_hash: Raw = NIL
     create_index: Uint64 = 0
@@ -156,18 +158,18 @@ class ACLTokenListStub(GoStruct, frozen=True, gc=False):
 
     accessor_id: str = ""
     description: str = ""
-    policies: list[ACLLink] | None = None
-    roles: list[ACLLink] | None = None
-    service_identities: list[ACLServiceIdentity] | None = None
-    node_identities: list[ACLNodeIdentity] | None = None
+    policies: Annotated[list[ACLLink] | None, Tag.OMIT_EMPTY] = None
+    roles: Annotated[list[ACLLink] | None, Tag.OMIT_EMPTY] = None
+    service_identities: Annotated[list[ACLServiceIdentity] | None, Tag.OMIT_EMPTY] = None
+    node_identities: Annotated[list[ACLNodeIdentity] | None, Tag.OMIT_EMPTY] = None
     local: bool = False
-    auth_method: str = ""
-    raw_expiration_time: Raw = NIL
+    auth_method: Annotated[str, Tag.OMIT_EMPTY] = ""
+    raw_expiration_time: Annotated[Raw, Tag.OMIT_EMPTY] = NIL
     raw_create_time: Raw = ZERO_TIME
     raw_hash: Raw = NIL
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
-    legacy: bool = False
+    legacy: Annotated[bool, Tag.OMIT_EMPTY] = False
 
 
 class ACLPolicy(GoStruct, frozen=True, gc=False):
@@ -180,8 +182,8 @@ class ACLPolicy(GoStruct, frozen=True, gc=False):
     name: str = ""
     description: str = ""
     rules: str = ""
-    syntax: Int64 = 0
-    datacenters: list[str] | None = None
+    syntax: Annotated[Int64, Tag.NO_JSON] = 0
+    datacenters: Annotated[list[str] | None, Tag.OMIT_EMPTY] = None
     raw_hash: Raw = NIL
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
@@ -211,9 +213,9 @@ class ACLRole(GoStruct, frozen=True, gc=False):
     id: str = ""
     name: str = ""
     description: str = ""
-    policies: list[ACLLink] | None = None
-    service_identities: list[ACLServiceIdentity] | None = None
-    node_identities: list[ACLNodeIdentity] | None = None
+    policies: Annotated[list[ACLLink] | None, Tag.OMIT_EMPTY] = None
+    service_identities: Annotated[list[ACLServiceIdentity] | None, Tag.OMIT_EMPTY] = None
+    node_identities: Annotated[list[ACLNodeIdentity] | None, Tag.OMIT_EMPTY] = None
     raw_hash: Raw = NIL
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
@@ -243,13 +245,15 @@ class ACLBindingRule(GoStruct, frozen=True, gc=False):
 class ACLAuthMethod(GoStruct, frozen=True, gc=False):
     """Another system whose credentials can be exchanged for tokens."""
 
-    name: str = ""
-    type: str = ""
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
+    name: Annotated[str, Tag.KEEP_EMPTY] = ""
+    type: Annotated[str, Tag.KEEP_EMPTY] = ""
     display_name: str = ""
     description: str = ""
-    max_token_ttl_ns: Int64 = 0
+    max_token_ttl_ns: Annotated[DurationString, Tag.JSON_FIRST] = 0
     token_locality: str = ""
-    config: dict[str, Any] | None = None
+    config: Annotated[dict[str, Any] | None, Tag.KEEP_EMPTY] = None
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
 
@@ -259,8 +263,8 @@ class ACLAuthMethodListStub(GoStruct, frozen=True, gc=False):
 
     name: str = ""
     type: str = ""
-    display_name: str = ""
-    description: str = ""
+    display_name: Annotated[str, Tag.OMIT_EMPTY] = ""
+    description: Annotated[str, Tag.OMIT_EMPTY] = ""
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
 

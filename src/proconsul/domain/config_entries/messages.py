@@ -25,7 +25,8 @@ from proconsul.domain.base import (
 )
 from proconsul.domain.catalog import ExposeConfig, MeshGatewayConfig
 from proconsul.domain.config_entries import kinds as c
-from proconsul.domain.config_entries.forms import ConfigEntryError, make
+from proconsul.domain.config_entries.entry import ConfigEntryError
+from proconsul.domain.config_entries.forms import make
 from proconsul.domain.decode_steps import (
     ANSWER_PIECE_BYTES,
     PIECE_BYTES,
@@ -48,7 +49,7 @@ _MAPS = frozenset(bytes((first,)) for first in (*range(0x80, 0x90), 0xDE, 0xDF))
 
 def pack(entry: c.ConfigEntry) -> Raw:
     """Encodes an entry as Go's codec writes the interface."""
-    return _interface(c.kind_of(entry), encode(entry))
+    return _interface(entry.KIND, encode(entry))
 
 
 def _interface(kind: str, struct: bytes) -> Raw:
@@ -112,7 +113,7 @@ class ConfigEntryRequest(SelfMarshalled, frozen=True, gc=False):
     @override
     def to_wire(self) -> bytes:
         body = _RequestBody(self.op, self.datacenter, pack(self.entry), self.token)
-        return _message(c.kind_of(self.entry), body)
+        return _message(self.entry.KIND, body)
 
     @classmethod
     @override
@@ -183,7 +184,7 @@ class ConfigEntryResponse(_Answer, frozen=True, gc=False):
     def to_wire(self) -> bytes:
         head = encode("")
         if self.entry is not None:
-            head = encode(c.kind_of(self.entry)) + encode(pack(self.entry))
+            head = encode(self.entry.KIND) + encode(pack(self.entry))
         return bytes(raw_bytes(head + encode(self._meta())))
 
     @classmethod
@@ -258,7 +259,7 @@ class IndexedGenericConfigEntries(_Answer, frozen=True, gc=False):
 
     @override
     def to_wire(self) -> bytes:
-        entries = [encode(c.kind_of(entry)) + encode(pack(entry)) for entry in self.entries]
+        entries = [encode(entry.KIND) + encode(pack(entry)) for entry in self.entries]
         return _as_byte_field([encode(len(entries)), *entries, encode(self._meta())])
 
     @classmethod

@@ -14,7 +14,7 @@ from proconsul.domain.config_entries.kinds import (
     ServiceResolverConfigEntry,
     ServiceResolverSubset,
 )
-from proconsul.domain.config_entries.normal import normal_weight
+from proconsul.domain.config_entries.service_splitter import normal_weight
 from proconsul.domain.discovery_chain import types as t
 from proconsul.domain.discovery_chain.graph import (
     COST_MAX,

@@ -25,7 +25,7 @@ from proconsul.domain.config_entries.kinds import (
     ServiceRouterConfigEntry,
     ServiceSplit,
 )
-from proconsul.domain.config_entries.services import protocol_of
+from proconsul.domain.config_entries.service_defaults import protocol_of
 from proconsul.domain.discovery_chain.types import RESOLVER, ROUTER, SPLITTER, ChainEntries
 from proconsul.domain.errors import DomainError
 from proconsul.util.goquote import go_quote

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Self
+from typing import Annotated, Any, Self
 
 from msgspec import Struct
 
@@ -25,36 +25,49 @@ from proconsul.domain.config_entries.kinds import (
     ServiceRouterConfigEntry,
     ServiceSplitterConfigEntry,
 )
+from proconsul.domain.config_entries.service_splitter import Weight
+from proconsul.domain.fields import Tag
+from proconsul.domain.json_view import DurationString
 from proconsul.domain.options import QueryMeta
 
 ROUTER, SPLITTER, RESOLVER = "router", "splitter", "resolver"
 
 
 class DiscoveryFailover(GoStruct, frozen=True, gc=False):
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
     targets: list[str] | None = None
 
 
 class DiscoveryResolver(GoStruct, frozen=True, gc=False):
     """The end of a chain: a target, and failover targets in case it has no instances."""
 
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
     default: bool = False
-    connect_timeout_ns: int = 0
+    connect_timeout_ns: Annotated[DurationString, Tag.JSON_FIRST] = 0
     target: str = ""
     failover: DiscoveryFailover | None = None
 
 
 class DiscoveryRoute(GoStruct, frozen=True, gc=False):
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
     definition: ServiceRoute | None = None
     next_node: str = ""
 
 
 class DiscoverySplit(GoStruct, frozen=True, gc=False):
-    weight: float = 0.0
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
+    weight: Weight = 0.0
     next_node: str = ""
 
 
 class DiscoveryGraphNode(GoStruct, frozen=True, gc=False):
     """A node. `type` says which of the other fields is set."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY
 
     type: str = ""
     name: str = ""
@@ -65,6 +78,8 @@ class DiscoveryGraphNode(GoStruct, frozen=True, gc=False):
 
 class DiscoveryTarget(GoStruct, frozen=True, gc=False):
     """The instances of a service in a datacenter, and the SNI to reach them."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY
 
     id: str = ""
     service: str = ""
@@ -80,6 +95,8 @@ class DiscoveryTarget(GoStruct, frozen=True, gc=False):
 
 class CompiledDiscoveryChain(GoStruct, frozen=True, gc=False):
     """A compiled chain, with its nodes by type and name, and its targets by ID."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY
 
     service_name: str = ""
     namespace: str = ""

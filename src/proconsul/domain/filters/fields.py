@@ -1,29 +1,19 @@
 """The fields of a row that a filter can select, as go-bexpr derives them from a struct (`field_config.go`).
 
-Here they are derived from our structs, with their Go names. `_HIDDEN` lists the fields that have the tag
-`bexpr:"-"` in Consul. Raft's indexes are always hidden.
+Here they are derived from our structs, with their Go names. `Tag.NO_FILTER` hides a field.
 """
 
 from __future__ import annotations
 
 from functools import cache
 from types import NoneType, UnionType
-from typing import Annotated, Any, NamedTuple, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, NamedTuple, Union, get_args, get_origin
 
 import msgspec
 
+from proconsul.domain.fields import Tag, untagged
 from proconsul.domain.filters.tree import Operator
-from proconsul.domain.intention import LATER_FIELDS
 
-_HIDDEN_EVERYWHERE = frozenset({"create_index", "modify_index"})
-_HIDDEN = {
-    "NodeService": {"locally_registered_as_sidecar"},
-    "ServiceConnect": {"sidecar_service"},
-    "ConnectProxyConfig": {"config"},
-    "Upstream": {"config", "ingress_hosts"},
-    "HealthCheck": {"definition"},
-    "Intention": {"created_at", "updated_at", "hash", "raw_hash", "permissions", *LATER_FIELDS},
-}
 _EMPTINESS = frozenset({Operator.IS_EMPTY, Operator.IS_NOT_EMPTY})
 _MEMBERSHIP = frozenset({Operator.IN, Operator.NOT_IN})
 _EQUALITY = frozenset({Operator.EQUAL, Operator.NOT_EQUAL})
@@ -51,7 +41,7 @@ class Sequence(NamedTuple):
 
 
 class Mapping(NamedTuple):
-    """A map with text keys. `in` and `contains` search the keys."""
+    """A map with string keys. `in` and `contains` search the keys."""
 
     of: Fields | None
 
@@ -76,12 +66,10 @@ Fields = Scalar | Sequence | Mapping | Record
 @cache
 def fields_of(row: type[msgspec.Struct]) -> Record:
     """Returns the fields that can be selected from rows of this type."""
-    hints = get_type_hints(row, include_extras=False)
-    hidden = _HIDDEN_EVERYWHERE | _HIDDEN.get(row.__name__, set())
     found = {
         field.encode_name: (field.name, fields)
-        for field in msgspec.structs.fields(row)
-        if field.name not in hidden and (fields := _fields(hints[field.name])) is not None
+        for field in untagged(row, Tag.NO_FILTER)
+        if (fields := _fields(field.type)) is not None
     }
     return Record(found)
 

@@ -20,22 +20,20 @@ from proconsul.domain.base import Int64, Uint64, zero_value
 from proconsul.domain.catalog import (
     ConnectProxyConfig,
     DeregisterRequest,
-    ExposeConfig,
     ExposePath,
     HealthCheck,
     HealthCheckDefinition,
-    MeshGatewayConfig,
     NodeService,
     ServiceConnect,
     Upstream,
-    Weights,
 )
 from proconsul.domain.definitions import (
     CheckDefinition,
     CheckType,
+    ServiceBody,
     ServiceDefinition,
-    SidecarDefinition,
 )
+from proconsul.domain.fields import Tag, declared_fields
 from proconsul.domain.golang.parse import (
     GoDecodeError,
     is_unset,
@@ -48,14 +46,6 @@ T = TypeVar("T")
 _Field = tuple[str, Any, str, type | None]
 """The attribute, its type, its name for error texts, and the type of JSON values that need no conversion."""
 
-_SNAKE_TYPES = (
-    CheckType, CheckDefinition, ConnectProxyConfig, ExposeConfig, ExposePath, MeshGatewayConfig,
-    ServiceConnect, SidecarDefinition, Upstream,
-)  # fmt: skip
-_ALIASES: dict[type, dict[str, str]] = {
-    CheckType: {"args": "script_args"},
-    CheckDefinition: {"args": "script_args"},
-}
 _IGNORED: dict[type, frozenset[str]] = {
     CheckType: frozenset({"serviceid", "service_id"}),
     DeregisterRequest: frozenset({"address"}),
@@ -96,7 +86,7 @@ def decode_struct(value: Any, type_: type[T], where: str = "") -> T:
         elif item is not None:
             kwargs[name] = _convert(item, annotation, _field_path(type_, where, shown), name)
     if type_ is NodeService and (connect := kwargs.get("connect")) and connect.sidecar_service:
-        sidecar = decode_struct(connect.sidecar_service, SidecarDefinition)
+        sidecar = decode_struct(connect.sidecar_service, ServiceBody)
         kwargs["connect"] = ServiceConnect(connect.native, sidecar.as_stored())
     return type_(**kwargs)
 
@@ -118,16 +108,11 @@ def decode_json(body: bytes, type_: type[T]) -> T:
 def _fields(type_: type) -> dict[str, _Field]:
     """Returns the fields by their JSON names in lower case."""
     table: dict[str, _Field] = {}
-    known = {
-        field.name: (field.name, field.type, field.encode_name, _plain_type(field.type))
-        for field in msgspec.structs.fields(type_)
-    }
-    for name, entry in known.items():
-        table[entry[2].lower()] = entry
-        if type_ in _SNAKE_TYPES:
-            table[name.removesuffix("_ns")] = entry
-    for alias, name in _ALIASES.get(type_, {}).items():
-        table[alias] = known[name]
+    for field in declared_fields(type_):
+        entry = (field.name, field.type, field.encode_name, _plain_type(field.type))
+        table[field.encode_name.lower()] = entry
+        if Tag.SNAKE_CASE in field.tags:
+            table[field.name.removesuffix("_ns")] = table[field.config_name] = entry
     return table
 
 
@@ -297,21 +282,9 @@ def decode_service_definition(value: Any) -> ServiceDefinition:
 
 
 def _service_fields() -> dict[str, tuple[str, Any]]:
-    hints = {field.name: field.type for field in msgspec.structs.fields(NodeService)}
-    table: dict[str, tuple[str, Any]] = {
-        "name": ("service", str),
-        "check": ("check", CheckType),
-        "checks": ("checks", list[CheckType]),
-        "token": ("token", str),
-        "weights": ("weights", Weights),
-        "enable_tag_override": ("enable_tag_override", bool),
-        "tagged_addresses": ("tagged_addresses", hints["tagged_addresses"]),
-        "enabletagoverride": ("enable_tag_override", bool),
-        "taggedaddresses": ("tagged_addresses", hints["tagged_addresses"]),
-    }
-    for name in ("kind", "id", "tags", "address", "meta", "port", "proxy", "connect"):
-        table[name] = (name, hints[name])
-    return table
+    """Returns the attribute and the type for each key of a registration, in lower case."""
+    table = {key: field[:2] for key, field in _fields(ServiceBody).items()}
+    return table | {"name": ("service", str), "checks": ("checks", list[CheckType])}
 
 
 _SERVICE_FIELDS = _service_fields()

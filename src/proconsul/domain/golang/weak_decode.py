@@ -10,12 +10,12 @@ from __future__ import annotations
 import types
 from decimal import Decimal
 from functools import cache
-from typing import Annotated, Any, TypeVar, Union, cast, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, TypeVar, Union, cast, get_args, get_origin
 
-import msgspec
 from msgspec import Struct, field
 
 from proconsul.domain.base import GoStruct, Int64
+from proconsul.domain.fields import RAFT_INDEXES, Tag, declared_fields
 from proconsul.domain.golang.parse import is_unset
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import parse_duration_ns
@@ -29,8 +29,6 @@ _SHOWN_CHARS_MAX = 128
 _NESTING_MAX = 64
 _INT64_MIN, _INT64_MAX = -(1 << 63), (1 << 63) - 1
 _UINT32_MAX = (1 << 32) - 1
-_HIDDEN = frozenset({"create_index", "modify_index"})
-"""The fields of Go's embedded `RaftIndex`, which are not decoded."""
 _TRUE = frozenset({"1", "t", "T", "TRUE", "true", "True"})
 _FALSE = frozenset({"0", "f", "F", "FALSE", "false", "False", ""})
 
@@ -69,15 +67,14 @@ def weak_decode(value: Any, type_: type[T]) -> tuple[T, list[str]]:
 @cache
 def _fields(type_: type) -> dict[str, tuple[str, Any, str]]:
     """Returns (attribute, annotation, Go's name) by the key in lower case."""
-    hints = get_type_hints(type_, include_extras=True)
     table: dict[str, tuple[str, Any, str]] = {}
-    for struct_field in msgspec.structs.fields(cast(Any, type_)):
-        if struct_field.name in _HIDDEN:
+    for struct_field in declared_fields(type_):
+        if struct_field.name in RAFT_INDEXES:
             continue
-        entry = (struct_field.name, hints[struct_field.name], struct_field.encode_name)
+        entry = (struct_field.name, struct_field.type, struct_field.encode_name)
         table[struct_field.encode_name.lower()] = entry
-        if struct_field.name != "parsed_from_check":
-            table.setdefault(struct_field.name.removesuffix("_ns"), entry)
+        if Tag.NO_CONFIG not in struct_field.tags:
+            table.setdefault(struct_field.config_name, entry)
     return table
 
 

@@ -30,6 +30,7 @@ from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.golang.decode import decode_service_definition
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.golang.parse import GoDecodeError, parse_json
+from proconsul.domain.json_view import json_view
 from proconsul.domain.later_fields import without_later_fields
 from proconsul.domain.registration import service_problem
 from proconsul.interfaces.http import views
@@ -61,7 +62,7 @@ async def checks(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/checks"""
     found = dict(await api.agent.access.checks(api.token(req)))
     found = await _filtered(api, req, found, HealthCheck, judged_by_rows=True)
-    return api.json(req, Rows(found, views.check))
+    return api.json(req, Rows(found, json_view))
 
 
 async def _filtered(
@@ -97,9 +98,7 @@ async def service(api: HttpApi, req: ApiRequest) -> Response:
         if hash_ != content_hash or left_s <= 0:
             break
         await api.agent.local.service_changed(req.rest, left_s)
-    # Go's struct has the hash before Proxy and Connect.
-    tail = {key: view.pop(key) for key in ("Proxy", "Connect") if key in view}
-    view = view | {"ContentHash": content_hash} | tail
+    view = views.agent_service(found, content_hash)
     head = b"X-Consul-Contenthash: " + content_hash.encode() + b"\r\n"
     return api.json(req, view, head)
 

@@ -20,13 +20,13 @@ from proconsul.domain.catalog import (
 from proconsul.domain.gateways import IndexedGatewayServices
 from proconsul.domain.golang.decode import decode_json
 from proconsul.domain.golang.parse import GoDecodeError
+from proconsul.domain.json_view import json_view
 from proconsul.domain.options import (
     DatacentersRequest,
     DCSpecificRequest,
     NodeSpecificRequest,
     ServiceSpecificRequest,
 )
-from proconsul.interfaces.http import views
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import bad_request, undecodable
 from proconsul.interfaces.http.json_body import Rows
@@ -116,7 +116,7 @@ def nodes(api: HttpApi, req: ApiRequest) -> HandlerResult:
     )
 
     def render(out: IndexedNodes) -> Response:
-        return api.json(req, Rows(out.nodes or [], views.node), api.meta(out, request), cache=True)
+        return api.json(req, Rows(out.nodes or [], json_view), api.meta(out, request), cache=True)
 
     return api.query(methods.CATALOG_LIST_NODES, request, render)
 
@@ -149,7 +149,7 @@ def _instances(api: HttpApi, req: ApiRequest, request: ServiceSpecificRequest) -
     count(api, methods.CATALOG_SERVICE_NODES)
 
     def render(out: IndexedServiceNodes) -> Response:
-        rows = Rows(out.service_nodes or [], views.service_node)
+        rows = Rows(out.service_nodes or [], json_view)
         return api.json(req, rows, api.meta(out, request), cache=True)
 
     return api.query(methods.CATALOG_SERVICE_NODES, request, render, cache=CATALOG_SERVICES)
@@ -166,7 +166,7 @@ def gateway_services(api: HttpApi, req: ApiRequest) -> HandlerResult:
         head = api.meta(out, request)
         if out.services is None:
             return api.json(req, None, head)
-        return api.json(req, Rows(out.services, views.gateway_service), head, cache=True)
+        return api.json(req, Rows(out.services, json_view), head, cache=True)
 
     return api.query(methods.CATALOG_GATEWAY_SERVICES, request, render)
 
@@ -205,7 +205,7 @@ def node(api: HttpApi, req: ApiRequest) -> HandlerResult:
         if (found := out.node_services) is None:
             return api.json(req, None, head)
         services = found.services or {}
-        tree = {"Node": views.node(found.node), "Services": Rows(services, views.service)}
+        tree = {"Node": found.node and json_view(found.node), "Services": Rows(services, json_view)}
         return api.json(req, tree, head, cache=True)
 
     return api.query(methods.CATALOG_NODE_SERVICES, request, render)
@@ -218,8 +218,8 @@ def node_services(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
     def render(out: IndexedNodeServiceList) -> Response:
         found = out.node_services
-        services = None if found.services is None else Rows(found.services, views.service)
-        tree = {"Node": views.node(found.node), "Services": services}
+        services = None if found.services is None else Rows(found.services, json_view)
+        tree = {"Node": found.node and json_view(found.node), "Services": services}
         return api.json(req, tree, api.meta(out, request), cache=True)
 
     return api.query(methods.CATALOG_NODE_SERVICE_LIST, request, render)

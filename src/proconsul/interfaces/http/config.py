@@ -5,20 +5,16 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from proconsul.domain.config_entries import kinds as c
-from proconsul.domain.config_entries.forms import (
-    ConfigEntryError,
-    from_map,
-    make,
-    view,
-)
+from proconsul.domain.config_entries.entry import ConfigEntryError
+from proconsul.domain.config_entries.forms import from_map, make
 from proconsul.domain.config_entries.messages import (
     ConfigEntryRequest,
     ConfigEntryResponse,
     IndexedConfigEntries,
 )
-from proconsul.domain.config_entries.normal import proxy_defaults_name
 from proconsul.domain.golang.parse import GoDecodeError, parse_json, with_floats
 from proconsul.domain.golang.weak_decode import WeakDecodeError
+from proconsul.domain.json_view import json_view
 from proconsul.domain.mesh_requests import ConfigEntryQuery
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
@@ -50,9 +46,9 @@ def _entry(body: bytes) -> c.ConfigEntry:
 
 
 def _request(api: HttpApi, req: ApiRequest, op: str, entry: c.ConfigEntry) -> ConfigEntryRequest:
-    if c.kind_of(entry) == c.PROXY_DEFAULTS:
+    if entry.KIND == c.PROXY_DEFAULTS:
         # A server of Consul 1.8 would take any name for `global`.
-        entry = replace(entry, name=proxy_defaults_name(entry.name))
+        entry = replace(entry, name=entry.normalize().name)
     datacenter = req.first("dc") or api.config.datacenter
     return ConfigEntryRequest(op, datacenter, entry, api.token(req))
 
@@ -69,7 +65,7 @@ def config(api: HttpApi, req: ApiRequest) -> HandlerResult:
         if out.entry is None:
             wanted = f"{go_quote(kind)} / {go_quote(name)}"
             raise HttpError(404, f"Config entry not found for {wanted}", api.meta(out))
-        return api.json(req, Row(out.entry, view), api.meta(out), cache=True)
+        return api.json(req, Row(out.entry, json_view), api.meta(out), cache=True)
 
     request = ConfigEntryQuery(kind=kind, name=name, **query_options(req, api.config))
     return api.query(methods.CONFIG_ENTRY_GET, request, render)
@@ -77,7 +73,7 @@ def config(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 def _list(api: HttpApi, req: ApiRequest, kind: str) -> HandlerResult:
     def render(out: IndexedConfigEntries) -> Response:
-        rows = Rows(out.entries, view)
+        rows = Rows(out.entries, json_view)
         return api.json(req, rows, api.meta(out), cache=True)
 
     request = ConfigEntryQuery(kind=kind, **query_options(req, api.config))

@@ -9,23 +9,22 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from msgspec import Raw
+from msgspec.structs import replace
 
 from proconsul.agent.mesh.connect import AuthorizeRequestError
 from proconsul.domain import connect as ca
-from proconsul.domain.base import GoStruct, bytes_of
+from proconsul.domain.base import GoStruct
 from proconsul.domain.golang.decode import decode_struct
 from proconsul.domain.golang.parse import GoDecodeError, parse_json
+from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
-from proconsul.interfaces.http.views import plain
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.util.errors import ProconsulError
-from proconsul.wire.gotime import decode_time, format_time
 
 STATE_READ_ONLY = "CA Provider State is read-only"
 
@@ -60,10 +59,7 @@ async def leaf(api: HttpApi, req: ApiRequest) -> Response:
     )
     cert, head = found.cert, _cached(hit=found.hit, age_s=found.age_s)
     head += b"X-Consul-Index: %d\r\n" % cert.modify_index
-    times = {"raw_valid_after": _time(cert.raw_valid_after)}
-    times["raw_valid_before"] = _time(cert.raw_valid_before)
-    body = plain(cert, "agent", "agent_uri", **times)
-    return api.json(req, body, head)
+    return api.json(req, json_view(cert), head)
 
 
 async def authorize(api: HttpApi, req: ApiRequest) -> Response:
@@ -87,7 +83,7 @@ async def configuration(api: HttpApi, req: ApiRequest) -> Response:
         out = await api.agent.rpc(
             methods.CONNECT_CA_CONFIGURATION_GET, DCSpecificRequest(**options)
         )
-        tree = plain(out, "cluster_id", config=None) | {"Config": _plain(out.config)}
+        tree = json_view(replace(out, config=None)) | {"Config": _plain(out.config)}
         return api.json(req, tree)
     given = await api.decode(partial(_decode, CAConfiguration), req.request.body)
     config = ca.CAConfiguration(
@@ -138,7 +134,3 @@ def _plain(value: Any) -> Any:
     if isinstance(value, dict):
         return {key: _plain(item) for key, item in sorted(value.items())}
     return [_plain(item) for item in value] if isinstance(value, list) else value
-
-
-def _time(raw: Raw) -> str:
-    return format_time(decode_time(bytes_of(raw)))

@@ -14,6 +14,7 @@ from proconsul.agent.cache_types import CA_ROOTS
 from proconsul.domain.base import bytes_of
 from proconsul.domain.connect import CARoot, IndexedCARoots
 from proconsul.domain.coordinate import CoordinateUpdateRequest, IndexedCoordinates
+from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest, NodeSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.catalog import decode_body
@@ -21,7 +22,6 @@ from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
-from proconsul.interfaces.http.views import datacenter_map, node_coordinate
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.wire.gotime import decode_time, format_time
@@ -49,7 +49,7 @@ async def coordinate_datacenters(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/coordinate/datacenters"""
     _require_coordinates(api)
     found = await api.agent.rpc(methods.COORDINATE_LIST_DATACENTERS, None)
-    return api.json(req, Rows(found or (), datacenter_map))
+    return api.json(req, Rows(found or (), json_view))
 
 
 def coordinate_nodes(api: HttpApi, req: ApiRequest) -> HandlerResult:
@@ -79,7 +79,7 @@ def _of_segment(req: ApiRequest, out: IndexedCoordinates) -> Rows:
     rows, segment = out.coordinates or [], req.first("segment")
     if req.has("segment"):
         rows = [row for row in rows if row.segment == segment]
-    return Rows(rows, node_coordinate)
+    return Rows(rows, json_view)
 
 
 def ca_roots(api: HttpApi, req: ApiRequest) -> HandlerResult:

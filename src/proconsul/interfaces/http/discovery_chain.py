@@ -9,10 +9,10 @@ from msgspec import field
 from proconsul.agent.cache_types import DISCOVERY_CHAIN
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog import MeshGatewayConfig
-from proconsul.domain.config_entries.forms import view
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain, DiscoveryChainResponse
 from proconsul.domain.golang.parse import GoDecodeError, parse_json, with_floats
 from proconsul.domain.golang.weak_decode import WeakDecodeError, kind_name, weak_decode
+from proconsul.domain.json_view import json_view
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import bad_request
@@ -77,4 +77,4 @@ def _overrides(body: bytes) -> _Overrides:
 
 
 def _view(chain: CompiledDiscoveryChain | None) -> dict[str, Any]:
-    return {"Chain": None if chain is None else view(chain)}
+    return {"Chain": None if chain is None else json_view(chain)}

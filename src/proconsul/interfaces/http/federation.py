@@ -11,8 +11,8 @@ from proconsul.domain.federation import (
     FederationStateResponse,
     IndexedFederationStates,
 )
+from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.interfaces.http import views
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.json_body import Rows
@@ -20,7 +20,6 @@ from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
-from proconsul.wire.gotime import format_time
 
 
 def state(api: HttpApi, req: ApiRequest) -> HandlerResult:
@@ -52,18 +51,11 @@ def state(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 def state_view(row: FederationState) -> dict[str, Any]:
     """Returns the mesh gateways of one datacenter."""
-    tree: dict[str, Any] = {"Datacenter": row.datacenter}
-    if row.mesh_gateways:
-        tree["MeshGateways"] = _gateways(row.mesh_gateways)
-    tree["UpdatedAt"] = format_time(row.updated_at_ns)
-    tree["PrimaryModifyIndex"] = row.primary_modify_index
-    tree["CreateIndex"] = row.create_index
-    tree["ModifyIndex"] = row.modify_index
-    return tree
+    return json_view(row, nulls=True)
 
 
 def _gateways(rows: list[CheckServiceNode] | None) -> list[Any]:
-    return [views.instance(row, nulls=True) for row in rows or ()]
+    return [json_view(row, nulls=True) for row in rows or ()]
 
 
 def states(api: HttpApi, req: ApiRequest) -> HandlerResult:

@@ -11,12 +11,12 @@ from proconsul.domain.catalog import (
     IndexedCheckServiceNodes,
     IndexedHealthChecks,
 )
+from proconsul.domain.json_view import json_view
 from proconsul.domain.options import (
     ChecksInStateRequest,
     DCSpecificRequest,
     ServiceSpecificRequest,
 )
-from proconsul.interfaces.http import views
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.catalog import node_request, service_request
 from proconsul.interfaces.http.errors import bad_request
@@ -56,7 +56,7 @@ def _checks(
     api: HttpApi, req: ApiRequest, method: Method[QueryT, IndexedHealthChecks], request: QueryT
 ) -> HandlerResult:
     def render(out: IndexedHealthChecks) -> Response:
-        rows = Rows(out.health_checks or [], views.check)
+        rows = Rows(out.health_checks or [], json_view)
         return api.json(req, rows, api.meta(out, request), cache=True)
 
     return api.query(method, request, render)
@@ -93,7 +93,7 @@ def _instances(api: HttpApi, req: ApiRequest, request: ServiceSpecificRequest) -
         found = out.nodes or []
         if only_passing:
             found = [instance for instance in found if _is_passing(instance)]
-        return api.json(req, Rows(found, views.instance), api.meta(out, request), cache=True)
+        return api.json(req, Rows(found, json_view), api.meta(out, request), cache=True)
 
     return api.query(methods.HEALTH_SERVICE_NODES, request, render, cache=HEALTH_SERVICES)
 

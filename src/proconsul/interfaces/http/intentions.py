@@ -2,28 +2,25 @@
 
 from __future__ import annotations
 
-import base64
 from typing import Any
 
 from msgspec.structs import replace
 
 from proconsul.domain import intention as ixn
 from proconsul.domain import mesh_requests as m
-from proconsul.domain.config_entries import forms
 from proconsul.domain.golang.decode import decode_struct
 from proconsul.domain.golang.parse import GoDecodeError, parse_json
+from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import PERMISSION_DENIED, HttpError, bad_request
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
-from proconsul.interfaces.http.views import plain
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
-from proconsul.wire.gotime import format_time
 
 _NOT_SET = frozenset({"hash", "createdat", "updatedat"})
 """Fields that a request may contain as text, but that have no effect."""
@@ -32,16 +29,10 @@ _NOT_FOUND = "Intention not found"
 
 def view(row: ixn.Intention) -> dict[str, Any]:
     """Returns an intention as JSON. It has either an action or permissions, as in Consul 1.9 and later."""
-    return plain(
-        row,
-        "action" if row.permissions else "permissions",
-        *(name for name in ixn.LATER_FIELDS if not getattr(row, name)),
-        permissions=[forms.view(permission) for permission in row.permissions or ()],
-        meta=None if row.meta is None else dict(sorted(row.meta.items())),
-        raw_created_at=format_time(row.created_at_ns),
-        raw_updated_at=format_time(row.updated_at_ns),
-        raw_hash=base64.b64encode(row.hash).decode() if row.hash else None,
-    )
+    shown = json_view(row)
+    if row.permissions:
+        del shown["Action"]
+    return shown
 
 
 def intentions(api: HttpApi, req: ApiRequest) -> HandlerResult:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from proconsul.domain.autopilot import ServerHealth
 from proconsul.domain.golang.decode import decode_json
 from proconsul.domain.golang.parse import GoDecodeError
+from proconsul.domain.json_view import json_view
 from proconsul.domain.operator import (
     AutopilotConfig,
     AutopilotSetConfigRequest,
@@ -26,7 +27,6 @@ from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
-from proconsul.interfaces.http.views import plain
 from proconsul.net.http import Request, Response
 from proconsul.rpc import methods
 from proconsul.rpc.snapshot_stream import nothing
@@ -42,7 +42,7 @@ def raft_configuration(api: HttpApi, req: ApiRequest) -> HandlerResult:
     request = DCSpecificRequest(**query_options(req, api.config))
 
     def render(out: RaftConfigurationResponse) -> Response:
-        servers = [plain(server) for server in out.servers or ()]
+        servers = [json_view(server) for server in out.servers or ()]
         return api.json(req, {"Servers": servers or None, "Index": out.index})
 
     return api.query(methods.OPERATOR_RAFT_GET_CONFIGURATION, request, render, heed_max_stale=False)
@@ -91,12 +91,7 @@ def autopilot_configuration(api: HttpApi, req: ApiRequest) -> HandlerResult:
     request = DCSpecificRequest(**query_options(req, api.config))
 
     def render(out: AutopilotConfig) -> Response:
-        view = plain(
-            out,
-            last_contact_threshold_ns=format_duration_ns(out.last_contact_threshold_ns),
-            server_stabilization_time_ns=format_duration_ns(out.server_stabilization_time_ns),
-        )
-        return api.json(req, view)
+        return api.json(req, json_view(out))
 
     return api.query(
         methods.OPERATOR_AUTOPILOT_GET_CONFIGURATION, request, render, heed_max_stale=False
@@ -187,18 +182,17 @@ async def usage(api: HttpApi, req: ApiRequest) -> Response:
 
 def _usage(counts: ServiceUsage) -> dict[str, Any]:
     kinds = dict(sorted((counts.connect_service_instances or {}).items()))
-    return plain(counts, connect_service_instances=kinds)
+    return json_view(counts) | {"ConnectServiceInstances": kinds}
 
 
 def _health(server: ServerHealth) -> dict[str, Any]:
     # Whole seconds, with halves rounded up, as by Go's Time.Round
     since_ns = (server.stable_since_ns + _SECOND_NS // 2) // _SECOND_NS * _SECOND_NS
-    return plain(
-        server,
-        serf_status=_SERF[server.serf_status] if server.serf_status < len(_SERF) else "none",
-        last_contact_ns=format_duration_ns(server.last_contact_ns),
-        raw_stable_since=format_time(since_ns),
-    )
+    return json_view(server) | {
+        "SerfStatus": _SERF[server.serf_status] if server.serf_status < len(_SERF) else "none",
+        "LastContact": format_duration_ns(server.last_contact_ns),
+        "StableSince": format_time(since_ns),
+    }
 
 
 _HEAD = b"Content-Type: application/x-gzip\r\n"

@@ -13,14 +13,13 @@ from proconsul.domain import prepared_query as q
 from proconsul.domain.errors import QUERY_NOT_FOUND
 from proconsul.domain.golang.decode import decode_struct
 from proconsul.domain.golang.parse import GoDecodeError, parse_json
+from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest, QuerySource
-from proconsul.interfaces.http import views
 from proconsul.interfaces.http.api import HandlerResult, HttpApi, complete
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import consistency_of, query_options, query_source
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
-from proconsul.interfaces.http.views import plain
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method, QueryT, ResultT
@@ -38,7 +37,7 @@ def general(api: HttpApi, req: ApiRequest) -> HandlerResult:
     request = DCSpecificRequest(**query_options(req, api.config))
 
     def render(out: q.IndexedPreparedQueries) -> Response:
-        return api.json(req, Rows(out.queries or (), view), api.meta(out, request))
+        return api.json(req, Rows(out.queries or (), json_view), api.meta(out, request))
 
     return api.query(methods.PREPARED_QUERY_LIST, request, render)
 
@@ -114,7 +113,7 @@ async def _get(api: HttpApi, req: ApiRequest) -> Response:
     options = query_options(req, api.config)
     request = q.PreparedQuerySpecificRequest(query_id=req.rest, **options)
     out = await _asked(api, methods.PREPARED_QUERY_GET, request)
-    return api.json(req, [view(query) for query in out.queries or ()], api.meta(out, request))
+    return api.json(req, [json_view(query) for query in out.queries or ()], api.meta(out, request))
 
 
 async def _execute(api: HttpApi, req: ApiRequest, name: str) -> Response:
@@ -132,7 +131,7 @@ async def _execute(api: HttpApi, req: ApiRequest, name: str) -> Response:
     def render(out: q.PreparedQueryExecuteResponse) -> Response:
         body = {
             "Service": out.service,
-            "Nodes": Rows(out.nodes or (), partial(views.instance, nulls=True)),
+            "Nodes": Rows(out.nodes or (), partial(json_view, nulls=True)),
             "DNS": {"TTL": out.dns.ttl},
             "Datacenter": out.datacenter,
             "Failovers": out.failovers,
@@ -148,7 +147,7 @@ async def _execute(api: HttpApi, req: ApiRequest, name: str) -> Response:
 async def _explain(api: HttpApi, req: ApiRequest, name: str) -> Response:
     request = _request(api, req, name)
     out = await _asked(api, methods.PREPARED_QUERY_EXPLAIN, request)
-    body = {"Query": view(out.query), **_meta_view(out, request)}
+    body = {"Query": json_view(out.query), **_meta_view(out, request)}
     return api.json(req, body, api.meta(out, request))
 
 
@@ -192,18 +191,3 @@ def _meta_view(out: Any, request: Any) -> dict[str, Any]:
         "KnownLeader": out.known_leader,
         "ConsistencyLevel": consistency_of(request),
     }
-
-
-def view(query: q.PreparedQuery) -> dict[str, Any]:
-    """Returns a query in Consul's JSON form."""
-    service = plain(
-        query.service,
-        failover=plain(query.service.failover),
-        node_meta=_sorted(query.service.node_meta),
-        service_meta=_sorted(query.service.service_meta),
-    )
-    return plain(query, template=plain(query.template), service=service, dns=plain(query.dns))
-
-
-def _sorted(pairs: dict[str, str] | None) -> dict[str, str] | None:
-    return pairs if pairs is None else dict(sorted(pairs.items()))

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
 
-from msgspec.structs import fields, replace
+from msgspec.structs import replace
 
 from proconsul.domain.catalog import (
     CONSUL_SERVICE,
     CRITICAL,
     SERF_CHECK_ID,
 )
+from proconsul.domain.fields import declared_fields
 from proconsul.domain.golang.decode import decode_struct
 from proconsul.domain.golang.parse import GoDecodeError, parse_json
+from proconsul.domain.json_view import json_view
 from proconsul.domain.options import NodeSpecificRequest, ServiceSpecificRequest
 from proconsul.domain.session import (
     BEHAVIOR_RELEASE,
@@ -29,7 +30,6 @@ from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
-from proconsul.interfaces.http.views import plain
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method, QueryT
@@ -38,7 +38,7 @@ LOCK_DELAY_NS = 15_000_000_000
 _LOW_DELAY = 1000
 """Lower lock delays are taken as seconds."""
 _SECOND_NS = 1_000_000_000
-_FIELDS = fields(Session)
+_FIELDS = declared_fields(Session)
 _NAMES = {field.encode_name.lower() for field in _FIELDS}
 
 
@@ -141,7 +141,7 @@ async def renew(api: HttpApi, req: ApiRequest) -> Response:
     out = await api.agent.rpc(methods.SESSION_RENEW, request)
     if out.sessions is None:
         raise HttpError(404, f"Session id '{request.session_id}' not found")
-    return api.json(req, [_view(session) for session in out.sessions])
+    return api.json(req, [json_view(session) for session in out.sessions])
 
 
 def info(api: HttpApi, req: ApiRequest) -> HandlerResult:
@@ -166,7 +166,7 @@ def _listed(
     api: HttpApi, req: ApiRequest, method: Method[QueryT, IndexedSessions], request: QueryT
 ) -> HandlerResult:
     def render(out: IndexedSessions) -> Response:
-        return api.json(req, Rows(out.sessions or (), _view), api.meta(out))
+        return api.json(req, Rows(out.sessions or (), json_view), api.meta(out))
 
     return api.query(method, request, render, heed_max_stale=False)
 
@@ -185,10 +185,3 @@ def _named(req: ApiRequest, complaint: str) -> str:
 
 def _write(api: HttpApi, req: ApiRequest) -> dict[str, str]:
     return {"datacenter": req.first("dc") or api.config.datacenter, "token": api.token(req)}
-
-
-def _view(session: Session) -> dict[str, Any]:
-    services = session.service_checks
-    checks = None if services is None else [plain(check) for check in services]
-    left_out = () if session.checks else ("checks",)
-    return plain(session, *left_out, service_checks=checks)

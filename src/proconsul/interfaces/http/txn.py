@@ -6,15 +6,17 @@ A transaction that only reads is not written to the log, and any server may answ
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
 from proconsul.domain.base import GoStruct, Uint64, raw_bytes
 from proconsul.domain.catalog import HealthCheck, Node, NodeService, Weights
 from proconsul.domain.errors import OutcomeUnknownError
+from proconsul.domain.fields import Tag, tagged
 from proconsul.domain.golang.decode import decode_struct
 from proconsul.domain.golang.parse import GoDecodeError, kind_of, parse_json
+from proconsul.domain.json_view import json_view
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.txn import (
     TXN_OPS_MAX,
@@ -30,7 +32,6 @@ from proconsul.domain.txn import (
     TxnServiceOp,
     writes,
 )
-from proconsul.interfaces.http import views
 from proconsul.interfaces.http.api import HttpApi, complete
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.json_body import Rows
@@ -42,6 +43,8 @@ from proconsul.rpc import methods
 from proconsul.runtime.clients import BusyError
 from proconsul.util import gobase64
 from proconsul.util.goquote import go_quote
+
+Row = TypeVar("Row", Node, NodeService, HealthCheck)
 
 _LIMIT_HELP = "See https://www.consul.io/docs/agent/options.html#txn_max_req_len."
 
@@ -149,27 +152,22 @@ def _operation(api: HttpApi, given: ApiTxnOp) -> TxnOp | None:
     if given.node is not None:
         node = given.node.node
         datacenter = node.datacenter or api.config.datacenter
-        node = replace(node, datacenter=datacenter, create_index=0)
+        node = replace(_without_ignored(node), datacenter=datacenter)
         return TxnOp(node=TxnNodeOp(given.node.verb, node))
     if given.service is not None:
-        given_service = given.service
-        # A client's kind, proxy and connect are ignored here, as in Consul.
-        service = NodeService(
-            id=given_service.service.id,
-            service=given_service.service.service,
-            tags=given_service.service.tags,
-            address=given_service.service.address,
-            meta=given_service.service.meta,
-            port=given_service.service.port,
-            weights=given_service.service.weights or Weights(0, 0),
-            enable_tag_override=given_service.service.enable_tag_override,
-            modify_index=given_service.service.modify_index,
-        )
-        return TxnOp(service=TxnServiceOp(given_service.verb, given_service.node, service))
+        service = _without_ignored(given.service.service)
+        service = replace(service, weights=service.weights or Weights(0, 0))
+        return TxnOp(service=TxnServiceOp(given.service.verb, given.service.node, service))
     if given.check is not None:
-        check = replace(given.check.check, type="", create_index=0)
+        check = _without_ignored(given.check.check)
         return TxnOp(check=TxnCheckOp(given.check.verb, check))
     return None
+
+
+def _without_ignored(row: Row) -> Row:
+    """Resets the fields that Consul does not copy from a client's operation."""
+    defaults = {field.name: field.default for field in tagged(type(row), Tag.NO_TXN)}
+    return replace(row, **defaults, create_index=0)
 
 
 def _kv(api: HttpApi, given: KVTxnOp) -> TxnKVOp:
@@ -206,7 +204,7 @@ def _result(result: TxnResult) -> dict[str, Any]:
     if result.kv is not None:
         return {"KV": entry_view(result.kv)}
     if result.node is not None:
-        return {"Node": views.node(result.node)}
+        return {"Node": json_view(result.node)}
     if result.service is not None:
-        return {"Service": views.service(result.service, nulls=True)}
-    return {"Check": views.check(result.check, nulls=True)} if result.check is not None else {}
+        return {"Service": json_view(result.service, nulls=True)}
+    return {"Check": json_view(result.check, nulls=True)} if result.check is not None else {}

@@ -20,13 +20,13 @@ from proconsul.domain.catalog import (
 )
 from proconsul.domain.errors import is_no_leader
 from proconsul.domain.gateways import GatewayService, ServiceInfo
+from proconsul.domain.json_view import json_view
 from proconsul.domain.options import (
     DCSpecificRequest,
     NodeSpecificRequest,
     ServiceDumpRequest,
     ServiceSpecificRequest,
 )
-from proconsul.interfaces.http import views
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.json_body import Rows
@@ -66,10 +66,8 @@ async def node(api: HttpApi, req: ApiRequest) -> Response:
 
 def _node(row: NodeInfo) -> dict[str, Any]:
     """Returns a node with its services and checks, as they are stored."""
-    return views.node_info(row) | {
-        "Services": [views.service(service, nulls=True) for service in row.services or ()],
-        "Checks": [views.check(check, nulls=True) for check in row.checks or ()],
-    }
+    view = json_view(row, nulls=True)
+    return view | {key: view[key] or [] for key in ("Services", "Checks")}
 
 
 async def services(api: HttpApi, req: ApiRequest) -> Response:

@@ -11,6 +11,7 @@ from proconsul.domain import catalog as c
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.bounds import excess_in_lookups, excess_in_node
+from proconsul.domain.catalog import service_node
 from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.messages import MessageType
 from proconsul.domain.validate import wrong_uuid
@@ -36,7 +37,7 @@ from proconsul.server.query_cache import QueryCache
 from proconsul.server.reads import RequestError, Sharing, count_query, refuse, scan
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.catalog_queries import CatalogQueries
-from proconsul.state.catalog_results import has_meta, service_node, tags_by_service
+from proconsul.state.catalog_results import has_meta, tags_by_service
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import (
     Steps,

@@ -27,7 +27,7 @@ async def bootstrap_config_entries(context: ServerContext) -> None:
     for entry in sorted(entries, key=lambda entry: entry.kind == SERVICE_INTENTIONS):
         if context.store.config_entries.get(entry.kind, entry.name).value is not None:
             continue
-        if entry.kind == SERVICE_INTENTIONS and not await _can_have(context, entry):
+        if not entry.IN_CONSUL_1_8 and not await _can_have(context, entry):
             continue
         request = ConfigEntryRequest(UPSERT_CAS, context.datacenter, replace(entry, modify_index=0))
         if await commit_entry(context, request) is True:
@@ -35,12 +35,13 @@ async def bootstrap_config_entries(context: ServerContext) -> None:
 
 
 async def _can_have(context: ServerContext, entry: ConfigEntry) -> bool:
-    """Returns False if intentions cannot be stored. An error here would leave the datacenter without leader.
+    """Returns False if a later kind cannot be stored. An error here would leave the datacenter without
+    leader.
 
     Permissions for a service without HTTP are stored nevertheless, since they then deny.
     """
     try:
-        refuse_beside_consul(context)
+        refuse_beside_consul(context, entry.KIND)
         check_fit(context.store, entry)
     except RequestError as error:
         log.error("config_entries.bootstrap: %s/%s: %s", entry.kind, entry.name, error)

@@ -17,15 +17,9 @@ from proconsul.domain import options as o
 from proconsul.domain.bounds import excess_in_entry
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries import messages as ce
-from proconsul.domain.config_entries.forms import ConfigEntryError, make
-from proconsul.domain.config_entries.normal import normalize
-from proconsul.domain.config_entries.services import (
-    can_read,
-    can_write,
-    default_protocol,
-    related_services,
-)
-from proconsul.domain.config_entries.validation import validation_steps
+from proconsul.domain.config_entries.entry import ConfigEntryError
+from proconsul.domain.config_entries.forms import make
+from proconsul.domain.config_entries.proxy_defaults import default_protocol
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.rpc import methods
@@ -40,7 +34,12 @@ from proconsul.server.config_entries.admission import (
 )
 from proconsul.server.config_entries.bootstrap import bootstrap_config_entries
 from proconsul.server.config_entries.discovery_chain import DiscoveryChain
-from proconsul.server.config_entries.intentions import check_fit, commit_entry, refuse_beside_consul
+from proconsul.server.config_entries.intentions import (
+    check_fit,
+    commit_entry,
+    refuse_beside_consul,
+    validate_entry,
+)
 from proconsul.server.config_entries.replication import replicator
 from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import QueryCache
@@ -63,12 +62,12 @@ class ConfigEntries:
     async def apply(self, request: ce.ConfigEntryRequest, call: Call) -> bool:
         context = self._context
         refuse(excess_in_entry(request.entry))
-        entry = normalize(request.entry)
+        entry = request.entry.normalize()
         op = request.op if request.op == c.UPSERT_CAS else c.UPSERT
         request = replace(request, op=op, entry=entry)
         if entry.kind == c.SERVICE_INTENTIONS:
             self._require_write(entry, call)  # before the work of compiling regular expressions
-        await run_steps(validation_steps(entry))
+        await validate_entry(entry)
         self._require_write(entry, call)
         self._require_spellings(entry, call)
         check_fit(context.store, entry)
@@ -91,21 +90,20 @@ class ConfigEntries:
             return
         require(authorizer.service_write(store.catalog.spelled(entry.name)))
         require_for_entries(store, entry.name, authorizer.service_write)
-        for other in related_services(entry) - {entry.name}:
+        for other in entry.related_services() - {entry.name}:
             require_for_entries(store, other, authorizer.service_read)
 
     def refuse_unreadable(self, request: ce.ConfigEntryRequest) -> ce.ConfigEntryRequest:
         """Refuses entries that Consul's servers cannot read. Followers do so too, since Consul may lead."""
-        is_primary = self._context.config.identity.is_primary
-        if is_primary and c.kind_of(request.entry) == c.SERVICE_INTENTIONS:
-            refuse_beside_consul(self._context)
+        if self._context.config.identity.is_primary:
+            refuse_beside_consul(self._context, request.entry.KIND)
         return request
 
     def _require_write(self, entry: c.ConfigEntry, call: Call) -> None:
         """Raises unless the caller may write the entry, and the stored one that it replaces."""
         stored = self._context.store.config_entries.get(entry.kind, entry.name).value
         for row in (entry, stored):
-            if row is not None and not can_write(row, call.authorizer):
+            if row is not None and not row.can_write(call.authorizer):
                 raise PermissionDeniedError
 
     async def delete(
@@ -117,9 +115,7 @@ class ConfigEntries:
         """
         given, context = request.entry, self._context
         # The rest of the entry is not validated, and must therefore not reach the log.
-        entry = normalize(
-            replace(make(c.kind_of(given), given.name), modify_index=given.modify_index)
-        )
+        entry = replace(make(given.KIND, given.name), modify_index=given.modify_index).normalize()
         request = replace(request, entry=entry)
         self._require_write(entry, call)
         check_fit(context.store, make(entry.kind, entry.name))
@@ -140,12 +136,12 @@ class ConfigEntries:
             wanted = make(request.kind, request.name)
         except ConfigEntryError as error:
             raise RequestError(str(error)) from error
-        if not can_read(wanted, call.authorizer):
+        if not wanted.can_read(call.authorizer):
             raise PermissionDeniedError
 
         def build(entry: c.ConfigEntry | None) -> dict[str, Any]:
             # The stored entry may spell the name differently.
-            require(entry is None or can_read(entry, call.authorizer))
+            require(entry is None or entry.can_read(call.authorizer))
             return {"entry": entry}
 
         query = partial(self._context.store.config_entries.get, request.kind, request.name)
@@ -178,10 +174,15 @@ class ConfigEntries:
     ) -> R:
         """Returns the entries of one kind, or all, that the caller may read."""
         authorizer = call.authorizer
+        # A caller may be Consul 1.8, so it gets later kinds only if it names them.
+        named = request.kinds if isinstance(request, o.DCSpecificRequest) else [kind]
+        hidden = c.LATER_KINDS.difference(named or ())
 
         def query() -> Steps[QueryResult[dict[str, Any]]]:
             index, found, watch = self._context.store.config_entries.all(kind)
-            readable = yield from chosen(found, lambda entry: can_read(entry, authorizer))
+            readable = yield from chosen(
+                found, lambda entry: entry.KIND not in hidden and entry.can_read(authorizer)
+            )
             return QueryResult(index, shown(tuple(readable)), watch)
 
         sharing = Sharing(self._reads, f"List {kind}", authorizer)
@@ -194,7 +195,7 @@ class ConfigEntries:
         require(call.authorizer.service_read(request.name))
 
         def build(service: c.ServiceConfigEntry | None) -> dict[str, Any]:
-            require(service is None or can_read(service, call.authorizer))
+            require(service is None or service.can_read(call.authorizer))
             return self._resolved(request, service)
 
         query = partial(

@@ -15,14 +15,12 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.bounds import excess_in_entry
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.config_entries.normal import normalize
-from proconsul.domain.config_entries.services import can_write, protocol_of
-from proconsul.domain.config_entries.validation import validation_steps
+from proconsul.domain.config_entries.service_defaults import protocol_of
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.intention import Intention, completed
 from proconsul.domain.intention_entries import source_of
 from proconsul.domain.messages import MessageType
-from proconsul.runtime.scheduler import run_steps
+from proconsul.runtime.workers import compute
 from proconsul.server.reads import RequestError
 from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower
@@ -34,20 +32,32 @@ if TYPE_CHECKING:
 _HTTP_PROTOCOLS = frozenset({"http", "http2", "grpc"})
 
 
+async def validate_entry(entry: c.ConfigEntry) -> None:
+    """Raises `InvalidEntryError`. Permissions are checked on a thread, because their patterns are
+    compiled."""
+    sources = entry.sources if isinstance(entry, c.ServiceIntentionsConfigEntry) else None
+    if any(source.permissions for source in sources or ()):
+        await compute(entry.validate)
+    else:
+        entry.validate()
+
+
 async def commit_entry(context: ServerContext, request: ConfigEntryRequest) -> Any:
     """Commits a change of an entry of any kind, in a command that cannot stop a server of Consul 1.8."""
-    if c.kind_of(request.entry) == c.SERVICE_INTENTIONS:
+    if request.entry.KIND in c.LATER_KINDS:
         return await context.apply(MessageType.SERVICE_INTENTIONS, request, may_ignore=True)
     return await context.apply(MessageType.CONFIG_ENTRY, request)
 
 
-def refuse_beside_consul(context: ServerContext) -> None:
-    """Raises `RequestError` if a server of this datacenter could not read `service-intentions`."""
-    if context.has_consul_servers():
+def refuse_beside_consul(context: ServerContext, kind: str) -> None:
+    """Raises `RequestError` if a server of this datacenter could not read entries of this kind."""
+    if kind in c.LATER_KINDS and context.has_consul_servers():
+        is_intentions = kind == c.SERVICE_INTENTIONS
         raise RequestError(
-            f"service-intentions are refused, because a server of datacenter {context.datacenter} runs "
-            "Consul 1.8, which cannot read them, or is missing in the gossip. Replace or remove the servers "
-            "without the tag proconsul in `members -detailed`. Until then, use `intention create`"
+            f"{kind}{'' if is_intentions else ' entries'} are refused, because a server of datacenter "
+            f"{context.datacenter} runs Consul 1.8, which cannot read them, or is missing in the gossip. "
+            "Replace or remove the servers without the tag proconsul in `members -detailed`"
+            + (". Until then, use `intention create`" if is_intentions else "")
         )
 
 
@@ -109,7 +119,7 @@ async def change_source(
     name = intention.destination_name
     stored = context.store.intentions.entry(name)
     entry = stored or c.ServiceIntentionsConfigEntry(name=name)
-    if not can_write(entry, authorizer):
+    if not entry.can_write(authorizer):
         raise PermissionDeniedError
     if entry.name != name:
         raise RequestError(f"spell the destination {go_quote(entry.name)}, as its entry does")
@@ -120,13 +130,13 @@ async def change_source(
     if problem := excess_in_entry(entry):
         raise RequestError(problem)
     op = c.UPSERT if sources else c.DELETE
-    request = ConfigEntryRequest(op, context.datacenter, normalize(entry))
+    request = ConfigEntryRequest(op, context.datacenter, entry.normalize())
     if not delete:
-        await run_steps(validation_steps(request.entry))
+        await validate_entry(request.entry)
         check_fit(context.store, request.entry)
     await context.settled(MessageType.SERVICE_INTENTIONS, request)
     if not delete:
-        refuse_beside_consul(context)
+        refuse_beside_consul(context, c.SERVICE_INTENTIONS)
     if context.store.intentions.entry(name) is not stored:
         raise RequestError(f"service-intentions {go_quote(name)} was changed meanwhile: try again")
     await commit_entry(context, request)

@@ -19,6 +19,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.replicator import CANNOT_STORE, NAMES_PER_LINE, Progress, Replicator
 from proconsul.rpc import methods
+from proconsul.server.config_entries.intentions import commit_entry
 from proconsul.server.config_entries.transition import Operation, content, key_of, plan
 from proconsul.state.errors import StateError
 from proconsul.util.errors import WireError
@@ -26,11 +27,11 @@ from proconsul.util.errors import WireError
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
 
-_LATER_KINDS = (
+_KINDS_OF_LATER_CONSUL = (
     "api-gateway", "exported-services", "file-system-certificate", "http-route", "inline-certificate",
     "jwt-provider", "mesh", "sameness-group", "tcp-route",
 )  # fmt: skip
-"""We ask for these too, so that we can report them as missing here."""
+"""We ask for these too, so that we can report those that are missing here."""
 
 
 def replicator(context: ServerContext) -> Replicator | None:
@@ -51,7 +52,7 @@ class ConfigEntryReplica:
 
     async def fetch(self, min_index: int, token: str) -> tuple[int, IndexedGenericConfigEntries]:
         """`ConfigEntry.ListAll` of the primary."""
-        kinds = sorted({*c.ENTRY_TYPES, *_LATER_KINDS} - {c.SERVICE_INTENTIONS})
+        kinds = sorted({*c.ENTRY_TYPES, *_KINDS_OF_LATER_CONSUL} - {c.SERVICE_INTENTIONS})
         response = await self._context.primary.read(
             methods.CONFIG_ENTRY_LIST_ALL,
             DCSpecificRequest(token=token, min_query_index=min_index, kinds=kinds),
@@ -104,7 +105,11 @@ class ConfigEntryReplica:
     async def _apply(self, operations: Sequence[Operation], progress: Progress) -> None:
         for op, entry in operations:
             request = ConfigEntryRequest(op, self._context.datacenter, entry)
-            await self._context.apply(MessageType.CONFIG_ENTRY, request)
+            if op != c.DELETE and not entry.IN_CONSUL_1_8 and self._context.has_consul_servers():
+                raise StateError(
+                    "a server of this datacenter runs Consul 1.8, which cannot read this kind"
+                )
+            await commit_entry(self._context, request)
             if op == c.DELETE:
                 progress.log_deleted([f"{entry.kind}/{entry.name}"])
 
@@ -130,13 +135,10 @@ def difference(
     return [ours[key] for key in sorted(ours.keys() - theirs.keys())], changed
 
 
-_FIRST = (c.PROXY_DEFAULTS, c.SERVICE_DEFAULTS, c.SERVICE_RESOLVER, c.SERVICE_SPLITTER)
-
-
 def in_order(entries: Sequence[c.ConfigEntry]) -> list[c.ConfigEntry]:
     """Sorts entries so that each follows those that it needs: a router needs protocols, a splitter subsets.
 
     Deletions need the reverse order. Consul sorts by kind and name, and fails until the entries fit.
     """
-    ranks = {kind: rank for rank, kind in enumerate(_FIRST)}
+    ranks = {kind: rank for rank, kind in enumerate(c.ENTRY_TYPES)}
     return sorted(entries, key=lambda entry: ranks.get(entry.kind, len(ranks)))

@@ -13,7 +13,7 @@ from typing import Any, TypeAlias
 from msgspec.structs import replace
 
 from proconsul.domain.config_entries import kinds as c
-from proconsul.domain.config_entries.services import protocol_of, related_services
+from proconsul.domain.config_entries.service_defaults import protocol_of
 from proconsul.state import config_graph
 from proconsul.state.errors import StateError
 from proconsul.state.tables import Tables, entry_key
@@ -137,11 +137,11 @@ class _Trial:
     def _store(self, key: Key, entry: c.ConfigEntry | None) -> None:
         references = self._tables.config_references
         if old := self._entries.pop(key, None):
-            for service in related_services(old):
+            for service in old.related_services():
                 del references[service][key]
         if entry:
             self._entries[key] = entry
-            for service in related_services(entry):
+            for service in entry.related_services():
                 references.setdefault(service, {})[key] = None
 
 

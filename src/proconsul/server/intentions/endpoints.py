@@ -15,7 +15,6 @@ from proconsul.domain import mesh_requests as m
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.bounds import long_name
-from proconsul.domain.config_entries.services import can_read
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.intention_entries import source_id
@@ -169,7 +168,7 @@ class Intentions:
         def stored() -> Steps[QueryResult[dict[str, Any]]]:
             index, found, watch = self._context.store.intentions.stored()
             rows = yield from chosen(found.rows, lambda row: ixn.can_read(row, authorizer))
-            entries = yield from chosen(found.entries, lambda entry: can_read(entry, authorizer))
+            entries = yield from chosen(found.entries, lambda entry: entry.can_read(authorizer))
             return QueryResult(index, {"intentions": rows, "entries": entries}, watch)
 
         sharing = Sharing(self._reads, "List", authorizer)

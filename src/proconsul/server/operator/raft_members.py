@@ -39,17 +39,17 @@ class RaftMembers:
         return asyncio.get_running_loop().time() + CHANGE_S
 
     async def admit(self, meta: ServerMeta, store: Store) -> bool:
-        """Returns False for a server of real Consul while there are `service-intentions` (ADR 14).
+        """Returns False for a server of real Consul while there are entries of later kinds (ADR 14).
 
         Once they are deleted, takes a snapshot, since Consul could not read the last one.
         """
-        if meta.is_proconsul or not store.intentions.had_entries():
+        if meta.is_proconsul or not store.config_entries.had_later_kinds():
             return True
         index = store.config_entries.get(SERVICE_INTENTIONS, "").index
-        if not store.intentions.has_entries() and index != self._plain_index:
+        if not store.config_entries.has_later_kinds() and index != self._plain_index:
             await self._raft.snapshot()
             self._plain_index = index
-        if store.intentions.has_entries():
+        if store.config_entries.has_later_kinds():
             log.error(
                 "Server %s runs Consul, which cannot read service-intentions and would allow what they "
                 "deny. It is not added to Raft. Stop it, or replace these entries by `intention create`",

@@ -15,7 +15,6 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import IO, TYPE_CHECKING, BinaryIO, TypeVar, cast
 
 from proconsul.domain import errors
-from proconsul.domain.config_entries.kinds import SERVICE_INTENTIONS
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator import SnapshotOp, SnapshotRequest, SnapshotResponse
 from proconsul.net.stream import PushStream
@@ -201,8 +200,8 @@ class Snapshots:
             kinds = await asyncio.to_thread(config_entry_kinds, chunks)
         except FsmError as error:
             raise _failed(f"failed to restore snapshot: {error}") from error
-        if SERVICE_INTENTIONS in kinds:
-            refuse_beside_consul(self._context)
+        for kind in kinds:
+            refuse_beside_consul(self._context, kind)
 
     async def _replace(
         self, meta: ArchiveMeta, state: BinaryIO, files: ExitStack

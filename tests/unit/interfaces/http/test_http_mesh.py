@@ -17,7 +17,6 @@ from proconsul.domain import intention as ixn
 from proconsul.domain.catalog import ServiceName
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.messages import ConfigEntryResponse, IndexedConfigEntries
-from proconsul.domain.config_entries.normal import normalize
 from proconsul.domain.discovery_chain.types import (
     CompiledDiscoveryChain,
     DiscoveryChainResponse,
@@ -29,7 +28,7 @@ from proconsul.domain.gateways import GatewayService, IndexedGatewayServices
 from proconsul.rpc import methods
 
 IXN = "/v1/connect/intentions"
-ENTRY = normalize(from_map({"Kind": "service-defaults", "Name": "web", "Protocol": "HTTP"}))
+ENTRY = from_map({"Kind": "service-defaults", "Name": "web", "Protocol": "HTTP"}).normalize()
 
 
 def test_an_entry_is_written() -> None:

@@ -14,7 +14,6 @@ from proconsul.domain.base import encode, raw_bytes
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.kinds import ConfigEntry
 from proconsul.domain.config_entries.messages import ConfigEntryRequest, IndexedGenericConfigEntries
-from proconsul.domain.config_entries.normal import normalize
 from proconsul.domain.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.server.config_entries.bootstrap import bootstrap_config_entries
@@ -28,7 +27,7 @@ from proconsul.state.errors import StateError
 
 
 def entry(kind: str, name: str, **fields: Any) -> ConfigEntry:
-    return normalize(from_map({"Kind": kind, "Name": name, **fields}))
+    return from_map({"Kind": kind, "Name": name, **fields}).normalize()
 
 
 def copy(server: Any, entries: list[ConfigEntry]) -> Any:

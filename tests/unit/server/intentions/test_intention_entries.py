@@ -9,9 +9,10 @@ import pytest
 from endpoint_support import ServerInMemory, may
 
 from proconsul.domain import intention as ixn
-from proconsul.domain.config_entries.forms import from_map, view
+from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.json_view import json_view
 from proconsul.domain.mesh_requests import ConfigEntryQuery
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
@@ -101,7 +102,7 @@ def test_an_entry_from_a_later_consul_is_normalised_and_survives_a_snapshot() ->
     server.write(entry(DENIED | {"Name": "*"}, DENIED | old, Partition="default"))
     restored.fsm.restore(server.fsm.snapshot())
     answer = restored.call(methods.CONFIG_ENTRY_GET, ConfigEntryQuery(kind=KIND, name="db"))
-    assert view(answer.entry)["Sources"] == [
+    assert json_view(answer.entry)["Sources"] == [
         {"Name": "web", "Action": "deny", "Precedence": 9, "Type": "consul"},
         {"Name": "*", "Action": "deny", "Precedence": 8, "Type": "consul"},
     ]
@@ -161,7 +162,7 @@ def test_deleting_a_source_deletes_the_hidden_row_and_the_empty_entry() -> None:
     server.write(entry(DENIED))
     server.delete(server.listed()[0].id)
     assert not server.listed()
-    assert not server.store.intentions.has_entries()
+    assert not server.store.config_entries.has_later_kinds()
 
 
 def test_deleting_a_hidden_row_keeps_the_source() -> None:

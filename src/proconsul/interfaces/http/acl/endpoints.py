@@ -12,6 +12,7 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.acl.rules import RulesError
 from proconsul.domain.errors import ACL_DISABLED, PermissionDeniedError
 from proconsul.domain.golang.parse import GoDecodeError
+from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.acl import views
 from proconsul.interfaces.http.api import HttpApi
@@ -65,13 +66,11 @@ async def asked(api: HttpApi, method: Method[RequestT, ResponseT], request: Requ
         raise HttpError(found.status, found.text, found.head + NO_ANSWER_HEAD) from error
 
 
-def found_or_403(
-    api: HttpApi, req: ApiRequest, row: Any, view: Callable[[Any], Any], out: Any
-) -> Response:
+def found_or_403(api: HttpApi, req: ApiRequest, row: Any, out: Any) -> Response:
     """Returns the row as JSON. A missing row is refused like one that the token may not see."""
     if row is None:
         raise HttpError(403, ACL_NOT_FOUND, api.meta(out))
-    return api.json(req, view(row), api.meta(out))
+    return api.json(req, json_view(row), api.meta(out))
 
 
 def write_options(api: HttpApi, req: ApiRequest) -> dict[str, str]:
@@ -94,14 +93,14 @@ async def bootstrap(api: HttpApi, req: ApiRequest) -> Response:
         if BOOTSTRAP_NOT_ALLOWED in str(error):
             raise HttpError(403, f"Permission denied: {error}") from error
         raise
-    return api.json(req, {"ID": token.secret_id} | views.token(token))
+    return api.json(req, {"ID": token.secret_id} | json_view(token))
 
 
 async def replication(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/replication"""
     request = DCSpecificRequest(**query_options(req, api.config))
     status = await api.agent.rpc(methods.ACL_REPLICATION_STATUS, request)
-    return api.json(req, views.replication(status))
+    return api.json(req, json_view(status))
 
 
 # --- policies
@@ -111,7 +110,7 @@ async def policies(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/policies"""
     request = r.ACLPolicyListRequest(**query_options(req, api.config))
     out = await asked(api, methods.ACL_POLICY_LIST, request)
-    rows = Rows(out.policies or (), views.policy_stub)
+    rows = Rows(out.policies or (), json_view)
     return api.json(req, rows, api.meta(out))
 
 
@@ -150,12 +149,13 @@ async def policy_by_name(api: HttpApi, req: ApiRequest) -> Response:
 async def _read_policy(api: HttpApi, req: ApiRequest, **selector: Any) -> Response:
     request = r.ACLPolicyGetRequest(**selector, **query_options(req, api.config))
     out = await asked(api, methods.ACL_POLICY_READ, request)
-    return found_or_403(api, req, out.policy, views.policy, out)
+    return found_or_403(api, req, out.policy, out)
 
 
 async def _set_policy(api: HttpApi, req: ApiRequest, row: t.ACLPolicy) -> Response:
     request = r.ACLPolicySetRequest(policy=row, **write_options(api, req))
-    return api.json(req, views.policy(await api.agent.rpc(methods.ACL_POLICY_SET, request)))
+    stored = await api.agent.rpc(methods.ACL_POLICY_SET, request)
+    return api.json(req, json_view(stored))
 
 
 # --- roles
@@ -165,7 +165,7 @@ async def roles(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/roles"""
     request = r.ACLRoleListRequest(policy=req.first("policy"), **query_options(req, api.config))
     out = await asked(api, methods.ACL_ROLE_LIST, request)
-    return api.json(req, Rows(out.roles or (), views.role), api.meta(out))
+    return api.json(req, Rows(out.roles or (), json_view), api.meta(out))
 
 
 async def create_role(api: HttpApi, req: ApiRequest) -> Response:
@@ -199,7 +199,7 @@ async def _read_role(api: HttpApi, req: ApiRequest, **selector: Any) -> Response
     out = await asked(api, methods.ACL_ROLE_READ, request)
     if out.role is None:
         return Response(404)
-    return api.json(req, views.role(out.role), api.meta(out))
+    return api.json(req, json_view(out.role), api.meta(out))
 
 
 async def _set_role(api: HttpApi, req: ApiRequest, role_id: str) -> Response:
@@ -207,7 +207,8 @@ async def _set_role(api: HttpApi, req: ApiRequest, role_id: str) -> Response:
     if row.id not in ("", role_id):
         raise refused("Role ID in URL and payload do not match")
     request = r.ACLRoleSetRequest(role=replace(row, id=role_id), **write_options(api, req))
-    return api.json(req, views.role(await api.agent.rpc(methods.ACL_ROLE_SET, request)))
+    stored = await api.agent.rpc(methods.ACL_ROLE_SET, request)
+    return api.json(req, json_view(stored))
 
 
 # --- auth methods and binding rules: read only
@@ -219,7 +220,7 @@ async def rules(api: HttpApi, req: ApiRequest) -> Response:
         auth_method=req.first("authmethod"), **query_options(req, api.config)
     )
     out = await asked(api, methods.ACL_BINDING_RULE_LIST, request)
-    return api.json(req, Rows(out.binding_rules or (), views.rule), api.meta(out))
+    return api.json(req, Rows(out.binding_rules or (), json_view), api.meta(out))
 
 
 async def rule(api: HttpApi, req: ApiRequest) -> Response:
@@ -233,14 +234,14 @@ async def rule(api: HttpApi, req: ApiRequest) -> Response:
     out = await asked(api, methods.ACL_BINDING_RULE_READ, request)
     if out.binding_rule is None:
         return Response(404)
-    return api.json(req, views.rule(out.binding_rule), api.meta(out))
+    return api.json(req, json_view(out.binding_rule), api.meta(out))
 
 
 async def auth_methods(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/auth-methods"""
     request = r.ACLAuthMethodListRequest(**query_options(req, api.config))
     out = await asked(api, methods.ACL_AUTH_METHOD_LIST, request)
-    rows = [views.method_stub(row) for row in out.auth_methods or ()]
+    rows = [json_view(row) for row in out.auth_methods or ()]
     return api.json(req, rows, api.meta(out))
 
 
@@ -255,7 +256,7 @@ async def auth_method(api: HttpApi, req: ApiRequest) -> Response:
     out = await asked(api, methods.ACL_AUTH_METHOD_READ, request)
     if out.auth_method is None:
         return Response(404)
-    return api.json(req, views.method(out.auth_method), api.meta(out))
+    return api.json(req, json_view(out.auth_method), api.meta(out))
 
 
 async def translate_rules(api: HttpApi, req: ApiRequest) -> Response:

@@ -16,8 +16,8 @@ from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.errors import ACL_DISABLED, PERMISSION_DENIED, PermissionDeniedError
 from proconsul.domain.golang.decode import decode_json
 from proconsul.domain.golang.parse import GoDecodeError, kind_of, parse_json
+from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.interfaces.http.acl import views
 from proconsul.interfaces.http.acl.endpoints import asked
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
@@ -70,7 +70,7 @@ async def destroy(api: HttpApi, req: ApiRequest) -> Response:
 async def info(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/info/:secret"""
     out = await _get(api, req)
-    return api.json(req, [views.legacy(acl) for acl in out.acls or ()], api.meta(out))
+    return api.json(req, [json_view(acl) for acl in out.acls or ()], api.meta(out))
 
 
 async def clone(api: HttpApi, req: ApiRequest) -> Response:
@@ -87,7 +87,7 @@ async def every(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/list"""
     request = DCSpecificRequest(**_options(api, req))
     out = await asked(api, methods.ACL_LIST, request)
-    return api.json(req, Rows(out.acls or (), views.legacy), api.meta(out))
+    return api.json(req, Rows(out.acls or (), json_view), api.meta(out))
 
 
 async def _get(api: HttpApi, req: ApiRequest) -> r.IndexedACLs:

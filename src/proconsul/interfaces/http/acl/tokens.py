@@ -18,6 +18,7 @@ from proconsul.domain.acl.enforce import (
 from proconsul.domain.errors import DomainError
 from proconsul.domain.golang.decode import decode_struct
 from proconsul.domain.golang.parse import GoDecodeError, parse_json
+from proconsul.domain.json_view import json_view
 from proconsul.interfaces.http.acl import views
 from proconsul.interfaces.http.acl.endpoints import (
     asked,
@@ -48,7 +49,7 @@ async def tokens(api: HttpApi, req: ApiRequest) -> Response:
     found = out.tokens or []
     if service := req.first("servicename"):  # servers of Consul 1.8 do not know this filter
         found = [token for token in found if _is_of_service(token, service)]
-    return api.json(req, Rows(found, views.token_stub), api.meta(out))
+    return api.json(req, Rows(found, json_view), api.meta(out))
 
 
 def _is_of_service(token: t.ACLTokenListStub, service: str) -> bool:
@@ -92,7 +93,7 @@ async def own_token(api: HttpApi, req: ApiRequest) -> Response:
 async def _read_token(api: HttpApi, req: ApiRequest, **selector: Any) -> Response:
     request = r.ACLTokenGetRequest(**selector, **query_options(req, api.config))
     out = await asked(api, methods.ACL_TOKEN_READ, request)
-    return found_or_403(api, req, out.token, views.token, out)
+    return found_or_403(api, req, out.token, out)
 
 
 async def _read_expanded(api: HttpApi, req: ApiRequest, accessor: str) -> Response:
@@ -101,13 +102,13 @@ async def _read_expanded(api: HttpApi, req: ApiRequest, accessor: str) -> Respon
     request = r.ACLTokenGetRequest(token_id=accessor, token_id_type=t.ID_ACCESSOR, **options)
     out = await asked(api, methods.ACL_TOKEN_READ, request)
     if out.token is None:
-        return found_or_403(api, req, None, views.token, out)
+        return found_or_403(api, req, None, out)
     options |= {"min_query_index": 0}
     roles = await _linked_roles(api, out.token, options)
     policies = await _linked_policies(api, [out.token, *roles], options)
-    view = views.token(out.token) | {
-        "ExpandedPolicies": Rows(policies, views.policy),
-        "ExpandedRoles": Rows(roles, views.role),
+    view = json_view(out.token) | {
+        "ExpandedPolicies": Rows(policies, json_view),
+        "ExpandedRoles": Rows(roles, json_view),
         "AgentACLDefaultPolicy": "allow" if api.config.default_policy_allows else "deny",
         "AgentACLDownPolicy": api.config.down_policy,
         "ResolvedByAgent": api.config.node_name,
@@ -144,13 +145,15 @@ async def _linked_policies(
 
 async def _set_token(api: HttpApi, req: ApiRequest, row: t.ACLToken, *, create: bool) -> Response:
     request = r.ACLTokenSetRequest(acl_token=row, create=create, **write_options(api, req))
-    return api.json(req, views.token(await api.agent.rpc(methods.ACL_TOKEN_SET, request)))
+    stored = await api.agent.rpc(methods.ACL_TOKEN_SET, request)
+    return api.json(req, json_view(stored))
 
 
 async def _clone_token(api: HttpApi, req: ApiRequest, accessor: str) -> Response:
     row = replace(await decoded(api, views.read_token, req, "Token"), accessor_id=accessor)
     request = r.ACLTokenSetRequest(acl_token=row, create=True, **write_options(api, req))
-    return api.json(req, views.token(await api.agent.rpc(methods.ACL_TOKEN_CLONE, request)))
+    stored = await api.agent.rpc(methods.ACL_TOKEN_CLONE, request)
+    return api.json(req, json_view(stored))
 
 
 REQUESTS_MAX = 64

@@ -1,28 +1,22 @@
-"""Converts ACL rows to Consul's JSON and back (`UnmarshalJSON` in structs/acl.go)."""
+"""Decodes ACL rows from request bodies (`UnmarshalJSON` in structs/acl.go)."""
 
 from __future__ import annotations
 
-from base64 import b64encode
 from typing import Any
 
 from msgspec import Raw
 from msgspec.structs import replace
 
 from proconsul.domain.acl import types as t
-from proconsul.domain.acl.legacy import ACL
-from proconsul.domain.acl.requests import ACLBootstrapRequest, ACLReplicationStatus
-from proconsul.domain.base import NIL, bytes_of, is_nil, raw_bytes
+from proconsul.domain.acl.requests import ACLBootstrapRequest
+from proconsul.domain.base import NIL, raw_bytes
 from proconsul.domain.golang.decode import decode_struct
 from proconsul.domain.golang.parse import GoDecodeError, kind_of, parse_json
-from proconsul.interfaces.http.views import plain
 from proconsul.util.errors import WireError
-from proconsul.util.goduration import format_duration_ns
 from proconsul.util.goquote import go_quote
 from proconsul.wire.gotime import (
     ZERO_TIME_NS,
-    decode_time,
     encode_time,
-    format_time,
     parse_time,
 )
 
@@ -31,147 +25,6 @@ _HIDDEN = frozenset({"type", "syntax"})
 """Fields that JSON neither shows nor reads."""
 
 _ALIASED = "struct { Hash string; *structs.Alias }"
-
-View = dict[str, Any]
-
-
-def token(row: t.ACLToken) -> View:
-    """Returns a token with its secret."""
-    view: View = {"AccessorID": row.accessor_id, "SecretID": row.secret_id}
-    view |= _token_middle(row)
-    if row.expiration_ttl_ns:
-        view["ExpirationTTL"] = row.expiration_ttl_ns
-    return view | _token_end(row)
-
-
-def token_stub(row: t.ACLTokenListStub) -> View:
-    """Returns a token in the form that lists have."""
-    view: View = {"AccessorID": row.accessor_id} | _token_middle(row) | _token_end(row)
-    if row.legacy:
-        view["Legacy"] = True
-    return view
-
-
-def _token_middle(row: t.ACLToken | t.ACLTokenListStub) -> View:
-    view: View = {"Description": row.description}
-    _add_links(view, "Policies", row.policies)
-    _add_links(view, "Roles", row.roles)
-    _add_identities(view, row)
-    if isinstance(row, t.ACLToken) and row.rules:
-        view["Rules"] = row.rules
-    view["Local"] = row.local
-    if row.auth_method:
-        view["AuthMethod"] = row.auth_method
-    if not is_nil(row.raw_expiration_time):
-        view["ExpirationTime"] = _time(row.raw_expiration_time)
-    return view
-
-
-def _token_end(row: t.ACLToken | t.ACLTokenListStub) -> View:
-    return {"CreateTime": _time(row.raw_create_time)} | _end(row)
-
-
-def policy(row: t.ACLPolicy) -> View:
-    view: View = {
-        "ID": row.id, "Name": row.name, "Description": row.description, "Rules": row.rules,
-    }  # fmt: skip
-    if row.datacenters:
-        view["Datacenters"] = row.datacenters
-    return view | _end(row)
-
-
-def policy_stub(row: t.ACLPolicyListStub) -> View:
-    """Returns a policy in the form that lists have, without its rules."""
-    view: View = {"ID": row.id, "Name": row.name, "Description": row.description}
-    return view | {"Datacenters": row.datacenters} | _end(row)
-
-
-def role(row: t.ACLRole) -> View:
-    view: View = {"ID": row.id, "Name": row.name, "Description": row.description}
-    _add_links(view, "Policies", row.policies)
-    _add_identities(view, row)
-    return view | _end(row)
-
-
-def rule(row: t.ACLBindingRule) -> View:
-    return {
-        "ID": row.id, "Description": row.description, "AuthMethod": row.auth_method,
-        "Selector": row.selector, "BindType": row.bind_type, "BindName": row.bind_name,
-        **_indexes(row),
-    }  # fmt: skip
-
-
-def method(row: t.ACLAuthMethod) -> View:
-    view: View = {}
-    if row.max_token_ttl_ns:
-        view["MaxTokenTTL"] = format_duration_ns(row.max_token_ttl_ns)
-    view |= _method_head(row)
-    if row.token_locality:
-        view["TokenLocality"] = row.token_locality
-    return view | {"Config": row.config, **_indexes(row)}
-
-
-def method_stub(row: t.ACLAuthMethodListStub) -> View:
-    """Returns an auth method in the form that lists have."""
-    return _method_head(row) | _indexes(row)
-
-
-def _method_head(row: t.ACLAuthMethod | t.ACLAuthMethodListStub) -> View:
-    view: View = {"Name": row.name, "Type": row.type}
-    if row.display_name:
-        view["DisplayName"] = row.display_name
-    if row.description:
-        view["Description"] = row.description
-    return view
-
-
-def legacy(row: ACL) -> View:
-    return {
-        "ID": row.id, "Name": row.name, "Type": row.type, "Rules": row.rules, **_indexes(row),
-    }  # fmt: skip
-
-
-def replication(status: ACLReplicationStatus) -> View:
-    return plain(
-        status,
-        raw_last_success=_time(status.raw_last_success),
-        raw_last_error=_time(status.raw_last_error),
-    )
-
-
-def _add_links(view: View, name: str, links: list[t.ACLLink] | None) -> None:
-    if links:
-        view[name] = [{"ID": link.id, "Name": link.name} for link in links]
-
-
-def _add_identities(view: View, row: t.ACLToken | t.ACLTokenListStub | t.ACLRole) -> None:
-    if row.service_identities:
-        view["ServiceIdentities"] = [
-            {"ServiceName": identity.service_name}
-            | ({"Datacenters": identity.datacenters} if identity.datacenters else {})
-            for identity in row.service_identities
-        ]
-    if row.node_identities:
-        view["NodeIdentities"] = [
-            {"NodeName": identity.node_name, "Datacenter": identity.datacenter}
-            for identity in row.node_identities
-        ]
-
-
-def _end(row: Any) -> View:
-    digest = None if is_nil(row.raw_hash) else b64encode(bytes_of(row.raw_hash)).decode()
-    return {"Hash": digest} | _indexes(row)
-
-
-def _indexes(row: Any) -> View:
-    return {"CreateIndex": row.create_index, "ModifyIndex": row.modify_index}
-
-
-def _time(raw: Raw) -> str:
-    return format_time(decode_time(bytes_of(raw)))
-
-
-# --- bodies
 
 
 def read_token(body: bytes) -> t.ACLToken:

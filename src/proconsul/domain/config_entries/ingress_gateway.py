@@ -1,0 +1,148 @@
+"""The config entry `ingress-gateway` (`agent/structs/config_entry_gateways.go`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Annotated, Self
+
+from msgspec.structs import replace
+from typing_extensions import override
+
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.base import GoStruct, Int64
+from proconsul.domain.config_entries.entry import WILDCARD, ConfigEntry
+from proconsul.domain.fields import Tag
+from proconsul.util.gocase import go_lower
+from proconsul.util.goquote import go_quote as quote
+
+INGRESS_GATEWAY = "ingress-gateway"
+_INGRESS_PROTOCOLS = frozenset({"tcp", "http", "http2", "grpc"})
+_DOMAIN_LENGTH_MAX = 255
+_LABEL_LENGTH_MAX = 63
+
+
+class GatewayTLSConfig(GoStruct, frozen=True, gc=False):
+    enabled: bool = False
+
+
+class IngressService(GoStruct, frozen=True, gc=False):
+    """A service behind a listener, or `*` for all services with the listener's protocol."""
+
+    name: str = ""
+    hosts: list[str] | None = None
+    meta: Annotated[dict[str, str] | None, Tag.OMIT_EMPTY] = None
+
+
+class IngressListener(GoStruct, frozen=True, gc=False):
+    port: Int64 = 0
+    protocol: str = ""
+    services: list[IngressService] | None = None
+
+
+class IngressGatewayConfigEntry(ConfigEntry, frozen=True, gc=False):
+    """`ingress-gateway`: the listeners of all gateways that are registered with this name."""
+
+    KIND = INGRESS_GATEWAY
+    IN_CONSUL_1_8 = True
+
+    tls: GatewayTLSConfig = GatewayTLSConfig()
+    listeners: Annotated[list[IngressListener] | None, Tag.KEEP_EMPTY] = None
+
+    @override
+    def normalize(self) -> Self:
+        listeners = self.listeners and [
+            replace(listener, protocol=go_lower(listener.protocol or "tcp"))
+            for listener in self.listeners
+        ]
+        return replace(super().normalize(), listeners=listeners)
+
+    @override
+    def problems(self) -> Iterator[str]:
+        yield from super().problems()
+        ports: set[int] = set()
+        for listener in self.listeners or ():
+            services, at = listener.services or [], f"(listener on port {listener.port})"
+            if listener.port in ports:
+                yield f"port {listener.port} declared on two listeners"
+            ports.add(listener.port)
+            if listener.protocol not in _INGRESS_PROTOCOLS:
+                yield (
+                    "protocol must be 'tcp', 'http', 'http2', or 'grpc'. "
+                    f"'{listener.protocol}' is an unsupported protocol"
+                )
+            if not services:
+                yield f"No service declared for listener with port {listener.port}"
+            if listener.protocol != "http" and len(services) > 1:
+                yield (
+                    "Multiple services per listener are only supported for protocol = 'http' " + at
+                )
+            hosts: set[str] = set()
+            for service in services:
+                yield from _ingress_service_problems(listener, service, at)
+                for host in service.hosts or ():
+                    if host in hosts:
+                        yield f"Hosts must be unique within a specific listener {at}"
+                    hosts.add(host)
+                    yield from _host_problems(host, tls=self.tls.enabled)
+
+    @override
+    def can_write(self, authorizer: Authorizer) -> bool:
+        return authorizer.mesh_write()
+
+    @override
+    def related_services(self) -> set[str]:
+        return {
+            service.name for listener in self.listeners or () for service in listener.services or ()
+        } - {WILDCARD}
+
+    @override
+    def linked_names(self) -> Iterator[tuple[str, str]]:
+        for listener in self.listeners or ():
+            yield from (("Name", service.name) for service in listener.services or ())
+
+
+def _ingress_service_problems(
+    listener: IngressListener, service: IngressService, at: str
+) -> Iterator[str]:
+    if listener.protocol == "tcp":
+        if service.name == WILDCARD:
+            yield f"Wildcard service name is only valid for protocol = 'http' {at}"
+        if service.hosts:
+            yield (
+                "Associating hosts to a service is not supported for the "
+                f"{listener.protocol} protocol {at}"
+            )
+    if not service.name:
+        yield f"Service name cannot be blank {at}"
+    if service.name == WILDCARD and service.hosts:
+        yield f"Associating hosts to a wildcard service is not supported {at}"
+
+
+def _host_problems(host: str, *, tls: bool) -> Iterator[str]:
+    if host == "*":
+        if tls:
+            yield (
+                "Host '*' is not allowed when TLS is enabled, all hosts must be valid DNS "
+                "records to add as a DNSSAN"
+            )
+        return
+    if not _is_domain_name(host):
+        yield f"Host {quote(host)} must be a valid DNS hostname"
+    if "*" in host.removeprefix("*."):
+        yield (
+            f"Host {quote(host)} is not valid, a wildcard specifier is only allowed as the "
+            "leftmost label"
+        )
+
+
+def _is_domain_name(host: str) -> bool:
+    """Returns True if miekg/dns accepts the name: 255 bytes, with labels of 1 to 63 bytes."""
+    if len(host) > _DOMAIN_LENGTH_MAX:
+        return False
+    labels = host.removesuffix(".").split(".") if host != "." else []
+    sizes = [len(label.encode("utf-8", "surrogateescape")) for label in labels]
+    return (
+        bool(host)
+        and all(0 < size <= _LABEL_LENGTH_MAX for size in sizes)
+        and (sum(sizes) + len(sizes) + 1 <= _DOMAIN_LENGTH_MAX)
+    )

@@ -1,0 +1,66 @@
+"""The config entry `proxy-defaults` (`agent/structs/config_entry.go`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Annotated, Any, Self
+
+from msgspec.structs import replace
+from typing_extensions import override
+
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.catalog import ExposeConfig, MeshGatewayConfig
+from proconsul.domain.config_entries.entry import ConfigEntry, ConfigEntryError
+from proconsul.domain.fields import Tag
+from proconsul.domain.validate import free_form_problem
+from proconsul.util.goquote import go_quote as quote
+
+PROXY_DEFAULTS = "proxy-defaults"
+PROXY_CONFIG_GLOBAL = "global"
+
+
+class ProxyConfigEntry(ConfigEntry, frozen=True, gc=False):
+    """`proxy-defaults`. There is only one, with the name `global`."""
+
+    KIND = PROXY_DEFAULTS
+    IN_CONSUL_1_8 = True
+
+    config: Annotated[dict[str, Any] | None, Tag.KEEP_EMPTY] = None
+    mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
+    expose: ExposeConfig = ExposeConfig()
+
+    @override
+    def normalize(self) -> Self:
+        if self.name not in ("", PROXY_CONFIG_GLOBAL):
+            raise ConfigEntryError(f'invalid name ({quote(self.name)}), only "global" is supported')
+        return replace(super().normalize(), name=PROXY_CONFIG_GLOBAL)
+
+    @override
+    def problems(self) -> Iterator[str]:
+        yield from super().problems()
+        # The configuration may be missing, but must not contain null values
+        if self.config and (odd := free_form_problem(self.config, "Config", nulls=False)):
+            yield odd
+
+    @override
+    def can_read(self, authorizer: Authorizer) -> bool:
+        return True
+
+    @override
+    def can_write(self, authorizer: Authorizer) -> bool:
+        return authorizer.mesh_write()
+
+    @override
+    def linked_names(self) -> Iterator[tuple[str, str]]:
+        return (("Path", path.path) for path in self.expose.paths or ())
+
+    @override
+    def repeated_names(self) -> Iterator[tuple[str, str]]:
+        yield from super().repeated_names()
+        yield "Mode", self.mesh_gateway.mode
+
+
+def default_protocol(proxy: ProxyConfigEntry) -> Any:
+    """Returns the protocol in proxy defaults, or None. Its key may have any case, and lower case wins."""
+    config = proxy.config or {}
+    return config.get(max((key for key in config if key.lower() == "protocol"), default="protocol"))

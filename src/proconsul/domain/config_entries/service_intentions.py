@@ -1,0 +1,268 @@
+"""The config entry `service-intentions` (`config_entry_intentions.go` of Consul 1.9 and later).
+
+Its rules are stricter than Consul's. If Envoy refuses one pattern, it keeps all of its former intentions.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Any, Self
+
+from msgspec import field
+from msgspec.structs import replace
+from typing_extensions import override
+
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.base import GoStruct, Int64
+from proconsul.domain.bounds import size_of
+from proconsul.domain.config_entries.entry import (
+    DEFAULT_NAMESPACE,
+    WILDCARD,
+    ConfigEntry,
+    meta_problems,
+)
+from proconsul.domain.definitions import multierror
+from proconsul.domain.fields import Tag
+from proconsul.domain.intention_permissions import (
+    ALLOW,
+    DENY,
+    SOURCE_CONSUL,
+    IntentionHTTPHeaderPermission,
+    IntentionPermission,
+    precedence_of,
+)
+from proconsul.domain.regexps.regexps import PROGRAM_MAX, RegexpError, regexp_in_steps
+from proconsul.util.gocase import go_lower
+from proconsul.util.goquote import go_quote as quote
+from proconsul.util.steps import run_to_completion
+
+SERVICE_INTENTIONS = "service-intentions"
+
+PERMISSIONS_MAX = 100
+"""The limit for one source. In Envoy's rules, each allowing permission repeats the denials before it."""
+REPEATED_DENIAL_CHARS_MAX = 64 * 1024
+"""The limit for the strings of these repeated denials. Envoy's patterns are up to 50 times as long."""
+_STRING_BYTES_MAX = 512
+_UNICODE_PROGRAM_MAX = 100
+"""RE2 needs over a thousand instructions for a Unicode class, where we count one."""
+_METHODS = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE")
+_HEADER_NAME = re.compile(r":?[-!#$%&'*+.^_`|~0-9A-Za-z]{1,256}")
+"""A token of RFC 9110, or a pseudo-header of HTTP/2."""
+_NO_JWT = "JWT is not supported: proxies do not verify tokens, so verify them in the service"
+
+
+class SourceIntention(GoStruct, frozen=True, gc=False):
+    """What one service may do. It has either an `action` or `permissions`.
+
+    The fields after `legacy_meta` are empty in a stored entry: they are dropped or refused.
+    """
+
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
+    name: str = ""
+    action: str = ""
+    permissions: list[IntentionPermission] | None = None
+    precedence: Int64 = 0
+    type: str = ""
+    description: str = ""
+    legacy_meta: dict[str, str] | None = None
+    legacy_id: str = ""
+    legacy_create_time: str | None = None
+    legacy_update_time: str | None = None
+    namespace: str = ""
+    partition: str = ""
+    peer: str = ""
+    sameness_group: str = ""
+
+
+class ServiceIntentionsConfigEntry(ConfigEntry, frozen=True, gc=False):
+    """`service-intentions`: the intentions for one destination, as in Consul 1.9 and later.
+
+    `namespace`, `partition` and `jwt` are empty in a stored entry.
+    """
+
+    KIND = SERVICE_INTENTIONS
+
+    sources: list[SourceIntention] | None = None
+    namespace: str = ""
+    partition: str = ""
+    jwt: dict[str, Any] | None = field(default=None, name="JWT")
+
+    @override
+    def normalize(self) -> Self:
+        sources = [_normal_source(source, self.name) for source in self.sources or ()]
+        return replace(
+            super().normalize(),
+            sources=sorted(sources, key=lambda source: -source.precedence),
+            namespace=_unless_default(self.namespace),
+            partition=_unless_default(self.partition),
+        )
+
+    @override
+    def problems(self) -> Iterator[str]:
+        yield from _service_problems("", self)
+        if self.jwt:
+            yield _NO_JWT
+        if not self.sources:
+            yield "At least one source is required"
+        seen: set[str] = set()
+        for at, source in enumerate(self.sources or ()):
+            where = f"Sources[{at}]"
+            yield from _source_problems(where, source)
+            if go_lower(source.name) in seen:
+                yield f"{where} defines {quote(source.name)} more than once"
+            seen.add(go_lower(source.name))
+            if source.permissions and self.name == WILDCARD:
+                yield f"{where}.Permissions cannot be specified on intentions with wildcarded destinations"
+            for number, permission in enumerate(source.permissions or ()):
+                yield from _permission_problems(f"{where}.Permissions[{number}]", permission)
+            yield from _repetition_problems(where, source.permissions or [])
+        yield from super().problems()
+        for source in self.sources or ():
+            if problems := list(meta_problems(source.legacy_meta)):
+                yield multierror(problems)
+
+    @override
+    def can_read(self, authorizer: Authorizer) -> bool:
+        return authorizer.intention_read(self.name)
+
+    @override
+    def can_write(self, authorizer: Authorizer) -> bool:
+        return authorizer.intention_write(self.name)
+
+
+def _unless_default(name: str) -> str:
+    return "" if name == DEFAULT_NAMESPACE else name
+
+
+def _normal_source(source: SourceIntention, destination: str) -> SourceIntention:
+    namespace = DEFAULT_NAMESPACE
+    return replace(
+        source,
+        permissions=list(map(_normal_permission, source.permissions or ())) or None,
+        precedence=precedence_of((namespace, source.name), (namespace, destination)),
+        type=source.type or SOURCE_CONSUL,
+        legacy_id="",
+        legacy_create_time=None,
+        legacy_update_time=None,
+        namespace=_unless_default(source.namespace),
+        partition=_unless_default(source.partition),
+    )
+
+
+def _normal_permission(permission: IntentionPermission) -> IntentionPermission:
+    http = permission.http
+    if http is None or not http.methods:
+        return permission
+    return replace(permission, http=replace(http, methods=list(map(str.upper, http.methods))))
+
+
+def _repetition_problems(where: str, permissions: list[IntentionPermission]) -> Iterator[str]:
+    denied_chars = repeated_chars = 0
+    for permission in permissions:
+        if permission.action == ALLOW:
+            repeated_chars += denied_chars
+        else:
+            denied_chars += size_of(permission.http).chars
+    if repeated_chars > REPEATED_DENIAL_CHARS_MAX:
+        yield (
+            f"{where}.Permissions: each allowance repeats the denials before it, which makes more than "
+            f"{REPEATED_DENIAL_CHARS_MAX} characters, so combine some with PathRegex"
+        )
+
+
+def _service_problems(
+    prefix: str, service: ServiceIntentionsConfigEntry | SourceIntention
+) -> Iterator[str]:
+    if not service.name:
+        yield f"{prefix}Name is required"
+    yield from _string_problems(f"{prefix}Name", service.name)
+    if service.name != WILDCARD and WILDCARD in service.name:
+        yield f"{prefix}Name: wildcard character '*' cannot be used with partial values"
+    for key, value in (("Namespace", service.namespace), ("Partition", service.partition)):
+        if value:
+            yield f'{prefix}{key} must be "default" or omitted: others are a consul enterprise feature'
+
+
+def _source_problems(where: str, source: SourceIntention) -> Iterator[str]:
+    yield from _service_problems(f"{where}.", source)
+    if source.peer or source.sameness_group:
+        yield (
+            f"{where}: Peer and SamenessGroup are not supported, since there is no cluster peering. "
+            "Without them, the source is the service of this name in all federated datacenters"
+        )
+    if source.type != SOURCE_CONSUL:
+        yield f"{where}.Type must be set to 'consul'"
+    if len(source.description.encode("utf-8", "surrogateescape")) > _STRING_BYTES_MAX:
+        yield f"{where}.Description exceeds maximum length {_STRING_BYTES_MAX}"
+    if source.permissions and source.action:
+        yield f"{where}.Action must be omitted if Permissions are specified"
+    if not source.permissions and source.action not in (ALLOW, DENY):
+        yield f"{where}.Action must be set to 'allow' or 'deny'"
+    if len(source.permissions or ()) > PERMISSIONS_MAX:
+        yield f"{where}.Permissions: at most {PERMISSIONS_MAX} are allowed, combine some with PathRegex"
+
+
+def _permission_problems(where: str, permission: IntentionPermission) -> Iterator[str]:
+    if permission.action not in (ALLOW, DENY):
+        yield f"{where}.Action must be set to 'allow' or 'deny'"
+    if permission.jwt:
+        yield f"{where}.{_NO_JWT}"
+    http, where = permission.http, f"{where}.HTTP"
+    if http is None:
+        yield f"{where} is required"
+        return
+    paths = sum(map(bool, (http.path_exact, http.path_prefix, http.path_regex)))
+    if paths > 1:
+        yield f"{where} should only contain at most one of PathExact, PathPrefix, or PathRegex"
+    if not (paths or http.header or http.methods):
+        yield f"{where} should not be empty"
+    for key, path in (("PathExact", http.path_exact), ("PathPrefix", http.path_prefix)):
+        yield from _string_problems(f"{where}.{key}", path)
+        if path and not path.startswith("/"):
+            yield f"{where}.{key} doesn't start with '/': {quote(path)}"
+    yield from _regex_problems(f"{where}.PathRegex", http.path_regex)
+    for at, header in enumerate(http.header or ()):
+        yield from _header_problems(f"{where}.Header[{at}]", header)
+    yield from _method_problems(f"{where}.Methods", http.methods or [])
+
+
+def _method_problems(where: str, methods: list[str]) -> Iterator[str]:
+    for method in methods:
+        if method not in _METHODS:
+            yield f"{where} contains an invalid method {quote(method[:64])}: use {', '.join(_METHODS)}"
+        if methods.count(method) > 1:
+            yield f"{where} contains {quote(method)} more than once"
+
+
+def _header_problems(where: str, header: IntentionHTTPHeaderPermission) -> Iterator[str]:
+    if not header.name:
+        yield f"{where} missing required Name field"
+    if _HEADER_NAME.fullmatch(header.name) is None:
+        yield f"{where}.Name is not the name of an HTTP header: {quote(header.name[:64])}"
+    strings = (header.exact, header.prefix, header.suffix, header.contains)
+    if sum(map(bool, (header.present, header.regex, *strings))) != 1:
+        yield f"{where} should only contain one of Present, Exact, Prefix, Suffix, Contains, or Regex"
+    if header.ignore_case and not any(strings):
+        yield f"{where} should set one of Exact, Prefix, Suffix, or Contains when using IgnoreCase"
+    yield from _string_problems(where, "".join(strings))
+    yield from _regex_problems(f"{where}.Regex", header.regex)
+
+
+def _regex_problems(where: str, regex: str) -> Iterator[str]:
+    if not regex:
+        return
+    yield from _string_problems(where, regex)
+    program_max = _UNICODE_PROGRAM_MAX if r"\p" in regex.lower() else PROGRAM_MAX
+    try:
+        run_to_completion(regexp_in_steps(regex, program_max))
+    except RegexpError as error:
+        yield f"{where} must be a regular expression of RE2: {error}"
+
+
+def _string_problems(where: str, value: str) -> Iterator[str]:
+    if len(value.encode("utf-8", "replace")) > _STRING_BYTES_MAX:
+        yield f"{where} exceeds maximum length {_STRING_BYTES_MAX}"
+    if not value.isprintable():
+        yield f"{where} must contain only printable characters"

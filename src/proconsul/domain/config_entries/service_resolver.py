@@ -1,0 +1,146 @@
+"""The config entry `service-resolver` (`agent/structs/config_entry_discoverychain.go`)."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Annotated
+
+from typing_extensions import override
+
+from proconsul.domain.base import GoStruct
+from proconsul.domain.config_entries.entry import WILDCARD, ConfigEntry
+from proconsul.domain.fields import Tag
+from proconsul.domain.json_view import DurationString
+from proconsul.util.goduration import format_duration_ns
+from proconsul.util.goquote import go_quote as quote
+
+SERVICE_RESOLVER = "service-resolver"
+_SUBSET = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?")
+_SUBSET_LENGTH_MAX = 63
+
+
+class ServiceResolverSubset(GoStruct, frozen=True, gc=False):
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
+    filter: str = ""
+    only_passing: bool = False
+
+
+class ServiceResolverRedirect(GoStruct, frozen=True, gc=False):
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
+    service: str = ""
+    service_subset: str = ""
+    namespace: str = ""
+    datacenter: str = ""
+
+
+class ServiceResolverFailover(GoStruct, frozen=True, gc=False):
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
+    service: str = ""
+    service_subset: str = ""
+    namespace: str = ""
+    datacenters: list[str] | None = None
+
+
+class ServiceResolverConfigEntry(ConfigEntry, frozen=True, gc=False):
+    """`service-resolver`: selects the instances for a name, and the alternatives if there are none."""
+
+    KIND = SERVICE_RESOLVER
+    IN_CONSUL_1_8 = True
+
+    default_subset: str = ""
+    subsets: dict[str, ServiceResolverSubset] | None = None
+    redirect: ServiceResolverRedirect | None = None
+    failover: dict[str, ServiceResolverFailover] | None = None
+    connect_timeout_ns: Annotated[DurationString, Tag.JSON_FIRST] = 0
+
+    @override
+    def problems(self) -> Iterator[str]:
+        if not self.name:
+            yield "Name is required"
+        yield from super().problems()
+        subsets = self.subsets or {}
+        for name in sorted(subsets):
+            if not name:
+                yield "Subset defined with empty name"
+            if (reason := _subset_problem(name)) is not None:
+                yield f"Subset {quote(name)} is invalid: {reason}"
+        if self.default_subset and self.default_subset not in subsets:
+            yield f"DefaultSubset {quote(self.default_subset)} is not a valid subset"
+        if self.redirect is not None:
+            yield from _redirect_problems(self, self.redirect)
+        failovers = self.failover or {}
+        for subset in sorted(failovers):
+            yield from _failover_problems(self, subset, failovers[subset])
+        if self.connect_timeout_ns < 0:
+            timeout = format_duration_ns(self.connect_timeout_ns)
+            yield f"Bad ConnectTimeout '{timeout}', must be >= 0"
+
+    @override
+    def related_services(self) -> set[str]:
+        return {target.service for target in self._targets()} - {"", self.name}
+
+    @override
+    def linked_names(self) -> Iterator[tuple[str, str]]:
+        for target in self._targets():
+            yield "Service", target.service
+            yield "Namespace", target.namespace
+        yield "Datacenter", self.redirect.datacenter if self.redirect else ""
+        for failover in (self.failover or {}).values():
+            yield from (("Datacenters", name) for name in failover.datacenters or ())
+
+    def _targets(self) -> list[ServiceResolverFailover | ServiceResolverRedirect]:
+        return [*(self.failover or {}).values(), *([self.redirect] if self.redirect else [])]
+
+
+def _redirect_problems(
+    entry: ServiceResolverConfigEntry, to: ServiceResolverRedirect
+) -> Iterator[str]:
+    if entry.failover:
+        yield "Redirect and Failover cannot both be set"
+    if not (to.service or to.service_subset or to.namespace or to.datacenter):
+        yield "Redirect is empty"
+    if not to.service:
+        if to.service_subset:
+            yield "Redirect.ServiceSubset defined without Redirect.Service"
+        if to.namespace:
+            yield "Redirect.Namespace defined without Redirect.Service"
+    elif to.service == entry.name:
+        subset = to.service_subset
+        if subset and subset not in (entry.subsets or {}):
+            yield (
+                f"Redirect.ServiceSubset {quote(subset)} is not a valid subset "
+                f"of {quote(to.service)}"
+            )
+
+
+def _failover_problems(
+    entry: ServiceResolverConfigEntry, subset: str, to: ServiceResolverFailover
+) -> Iterator[str]:
+    subsets, bad = entry.subsets or {}, f"Bad Failover[{quote(subset)}]"
+    if subset != WILDCARD and subset not in subsets:
+        yield f"{bad}: not a valid subset"
+    if not (to.service or to.service_subset or to.namespace or to.datacenters):
+        yield f"{bad} one of Service, ServiceSubset, Namespace, or Datacenters is required"
+    if to.service_subset and to.service in ("", entry.name) and to.service_subset not in subsets:
+        yield (
+            f"{bad}.ServiceSubset {quote(to.service_subset)} is not a valid subset "
+            f"of {quote(to.service)}"
+        )
+    if not all(to.datacenters or ()):
+        yield f"{bad}.Datacenters: found empty datacenter"
+
+
+def _subset_problem(name: str) -> str | None:
+    """Returns what is wrong with a subset's name, which must be a DNS label because it is part of an SNI."""
+    if not name or len(name.encode("utf-8", "surrogateescape")) > _SUBSET_LENGTH_MAX:
+        return "must be non-empty and 63 characters or fewer"
+    if _SUBSET.fullmatch(name) is None:
+        return (
+            "must be 63 characters or fewer, begin or end with lower case alphanumeric "
+            "characters, and contain lower case alphanumeric characters or '-' in between"
+        )
+    return None

@@ -1,0 +1,120 @@
+"""Converts structs to the values that Consul's JSON has, as their fields declare it (`domain.fields`).
+
+Keys are in the order of the fields, maps are sorted, bytes are base64, and times follow RFC 3339.
+`domain.golang.json` encodes the result.
+
+Lists of thousands of rows pass through here. So each struct gets a function of its own at its first use,
+which is generated like the methods of a dataclass. Its source comes only from declarations, never from data:
+
+    def view(row):
+        out = {'ID': row.id, 'Tags': row.tags or []}
+        if row.meta: out['Meta'] = dict(sorted(row.meta.items()))
+        return out
+"""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from collections.abc import Callable
+from functools import cache
+from itertools import takewhile
+from typing import Annotated, Any, TypeAlias, cast, get_args, get_origin
+
+from msgspec import Raw, Struct
+
+from proconsul.domain.base import Int64, bytes_of, is_nil, non_optional
+from proconsul.domain.fields import BYTE_FIELDS, Field, Tag, ToJson, untagged
+from proconsul.domain.golang.json import free_form, number
+from proconsul.util.goduration import format_duration_ns
+from proconsul.wire.gotime import decode_time, format_time
+
+View: TypeAlias = dict[str, Any]
+
+DurationString = Annotated[Int64, ToJson(format_duration_ns)]
+"""Nanoseconds that are a string such as "1m30s" in JSON."""
+
+
+def json_view(row: Struct, nulls: bool = False) -> View:
+    """Returns the JSON object of a struct. Its values may be shared, so change only its top level.
+
+    `nulls` disables `Tag.NEVER_NULL`, for the endpoints in which Consul does not replace nil.
+    """
+    return _compile(type(row), nulls)(row)
+
+
+@cache
+def _compile(struct: type, nulls: bool) -> Callable[[Any], View]:
+    return _Generator(nulls).function(struct)
+
+
+class _Generator:
+    """Writes the view function of one struct."""
+
+    def __init__(self, nulls: bool) -> None:
+        self._nulls = nulls
+        self._globals: dict[str, Any] = {"is_nil": is_nil}
+
+    def function(self, struct: type) -> Callable[[Any], View]:
+        fields = sorted(
+            untagged(struct, Tag.NO_JSON), key=lambda field: Tag.JSON_FIRST not in field.tags
+        )
+        leading = list(takewhile(lambda field: Tag.OMIT_EMPTY not in field.tags, fields))
+        items = ", ".join(f"{field.encode_name!r}: {self._field(field)}" for field in leading)
+        lines = ["def view(row):", f"out = {{{items}}}"]
+        for field in fields[len(leading) :]:
+            is_set = f"not is_nil(row.{field.name})" if field.type is Raw else f"row.{field.name}"
+            condition = f"if {is_set}: " if Tag.OMIT_EMPTY in field.tags else ""
+            lines.append(f"{condition}out[{field.encode_name!r}] = {self._field(field)}")
+        source = "\n    ".join([*lines, "return out"])
+        exec(compile(source, f"<view of {struct.__name__}>", "exec"), self._globals)
+        return cast("Callable[[Any], View]", self._globals["view"])
+
+    def _field(self, field: Field) -> str:
+        """Returns the expression for the JSON of one of the row's fields."""
+        value = f"row.{field.name}"
+        if field.to_json is not None:
+            return f"{self._bind(field.to_json)}({value})"
+        if field.type is Raw:
+            return f"{self._bind(_base64 if field.name in BYTE_FIELDS else _time)}({value})"
+        converted = self._value(value, field.type)
+        if isinstance(
+            field.default, Struct
+        ):  # most services have no proxy, and most checks no definition
+            shared = self._bind(json_view(field.default, self._nulls))
+            return f"{shared} if {value} == {self._bind(field.default)} else {converted}"
+        if Tag.NEVER_NULL in field.tags and not self._nulls:
+            return f"{converted} or {non_optional(field.type)()!r}"
+        return converted
+
+    def _value(self, value: str, type_: Any) -> str:
+        """Returns the expression that converts the expression `value`, which may be None."""
+        type_ = non_optional(type_)
+        if type_ == dict[str, Any]:
+            return f"({value} and {self._bind(free_form)}({value}))"
+        if type_ is float:
+            return f"{self._bind(number)}({value})"
+        if get_origin(type_) is list:
+            item = self._value("item", get_args(type_)[0])
+            return value if item == "item" else f"({value} and [{item} for item in {value}])"
+        if get_origin(type_) is dict:
+            item, pairs = self._value("item", get_args(type_)[1]), f"sorted({value}.items())"
+            if item == "item":
+                return f"(dict({pairs}) if {value} and len({value}) > 1 else {value})"
+            return f"({value} and {{key: {item} for key, item in {pairs}}})"
+        if isinstance(type_, type) and issubclass(type_, Struct):
+            return f"({value} and {self._bind(_compile(type_, self._nulls))}({value}))"
+        return value
+
+    def _bind(self, value: object) -> str:
+        """Returns a name by which the generated code can use `value`."""
+        name = f"_{len(self._globals)}"
+        self._globals[name] = value
+        return name
+
+
+def _base64(raw: Raw) -> str | None:
+    return None if is_nil(raw) else b64encode(bytes_of(raw)).decode()
+
+
+def _time(raw: Raw) -> str:
+    return format_time(decode_time(bytes_of(raw)))
