@@ -25,7 +25,7 @@ from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.prepared_query import PreparedQuery, PreparedQueryRequest
 from proconsul.domain.session import Session, SessionRequest
 from proconsul.domain.txn import TxnKVOp, TxnNodeOp, TxnOp, TxnRequest, TxnServiceOp
-from proconsul.state import catalog_results
+from proconsul.state.catalog import results as catalog_results
 from proconsul.state.fsm import Fsm
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import Tables
@@ -147,7 +147,7 @@ def _seen(fsm: Fsm) -> dict[str, Any]:
     seen = {
         name: _copied(getattr(fsm.store.tables, name))
         for name in Tables.__slots__
-        if name not in {"instances", "node_views"}
+        if name not in {"instances", "node_snapshots"}
     }
     return seen | {"dump": run_to_completion(fsm.store.catalog.service_dump())[:2]}
 

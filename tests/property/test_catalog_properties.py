@@ -72,7 +72,7 @@ def _store(world: list[tuple[str, NodeService, str]]) -> Store:
 
 
 def _contents(tables: Tables) -> dict[str, Any]:
-    names = (name for name in Tables.__slots__ if not name.endswith("_views"))
+    names = (name for name in Tables.__slots__ if not name.endswith("_snapshots"))
     return {
         name: list(table.items()) if isinstance(table, SortedRows) else table
         for name in names
@@ -92,25 +92,25 @@ def _delete_one_by_one(tx: Transaction) -> None:
 @_SETTINGS
 @given(_worlds)
 def test_a_node_goes_with_all_that_it_has(world: list[tuple[str, NodeService, str]]) -> None:
-    at_once, one_by_one, untouched = _store(world), _store(world), _store(world)
-    assert _contents(at_once.tables) == _contents(untouched.tables)
+    batched, one_by_one, untouched = _store(world), _store(world), _store(world)
+    assert _contents(batched.tables) == _contents(untouched.tables)
 
     def fail(tx: Transaction) -> None:
         delete_node(tx, "n")
         raise InterruptedError
 
     with pytest.raises(InterruptedError):
-        at_once.write(99, fail)
-    assert _contents(at_once.tables) == _contents(untouched.tables)
+        batched.write(99, fail)
+    assert _contents(batched.tables) == _contents(untouched.tables)
 
     touched = [
         store.write(100, lambda tx, delete=delete: (delete(tx), tx.touched)[1])  # type: ignore[misc]
         for store, delete in (
-            (at_once, lambda tx: delete_node(tx, "n")),
+            (batched, lambda tx: delete_node(tx, "n")),
             (one_by_one, _delete_one_by_one),
         )
     ]
-    assert _contents(at_once.tables) == _contents(one_by_one.tables)
+    assert _contents(batched.tables) == _contents(one_by_one.tables)
     assert touched[0] >= {key for key in touched[1] if key[0] != "raised-services"} - {EXTINCTION}
 
 
@@ -159,15 +159,15 @@ def test_a_session_gives_back_all_its_locks(behavior: str, locks: list[tuple[str
         sessions.destroy(tx, ["s1"])
         raise InterruptedError
 
-    at_once, expected, untouched = store(), store(), store()
+    batched, expected, untouched = store(), store(), store()
     with pytest.raises(InterruptedError):
-        at_once.write(98, fail)
-    assert _contents(at_once.tables) == _contents(untouched.tables)
-    at_once.write(99, lambda tx: sessions.destroy(tx, ["s1"]))
+        batched.write(98, fail)
+    assert _contents(batched.tables) == _contents(untouched.tables)
+    batched.write(99, lambda tx: sessions.destroy(tx, ["s1"]))
     expected.write(99, one_by_one)
-    assert _contents(at_once.tables) == _contents(expected.tables)
+    assert _contents(batched.tables) == _contents(expected.tables)
     for prefix in ("a", "b", "a/", "/"):
-        found, wanted = (run_to_completion(one.kv.entries(prefix)) for one in (at_once, expected))
+        found, wanted = (run_to_completion(one.kv.entries(prefix)) for one in (batched, expected))
         assert (found.index, found.value) == (wanted.index, wanted.value)
 
 

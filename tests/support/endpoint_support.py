@@ -23,7 +23,7 @@ from proconsul.server.catalog.endpoints import catalog
 from proconsul.server.config import ServerConfig
 from proconsul.server.context import LARGE_WRITES_MAX, ServerContext
 from proconsul.server.federation_states.endpoints import federation_states
-from proconsul.server.in_flight import WritesUnderWay
+from proconsul.server.in_flight import WritesInFlight
 from proconsul.server.kv.endpoints import key_value_store
 from proconsul.server.operator.endpoints import operator
 from proconsul.server.operator.status import RaftViews
@@ -84,7 +84,7 @@ class ServerInMemory:
         self.metrics, self.rng = Metrics(), random.Random(0)
         self._large_writes = FairSemaphore(LARGE_WRITES_MAX)
         self.write_slot = MethodType(ServerContext.write_slot, self)
-        self.writers = Writers(WritesUnderWay(self.consistent_read))
+        self.writers = Writers(WritesInFlight(self.consistent_read))
         address, identity = ("127.0.0.1", 8300), Identity("s1", "i", "dc1", "dc1")
         self.config = ServerConfig(
             identity,

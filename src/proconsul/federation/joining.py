@@ -27,7 +27,7 @@ class WanJoiner:
     """Joins every datacenter of which this server knows no alive member.
 
     In Consul, only a secondary does so, and only for the primary. Here, every server also does it for each
-    datacenter that has a federation state. A restarted server finds the others at once, and a repaired
+    datacenter that has a federation state. A restarted server finds the others immediately, and a repaired
     connection is noticed within seconds instead of Serf's reconnect interval.
 
     `wanted()` returns the datacenters to join now. Each datacenter has its own retry delay.
@@ -74,7 +74,7 @@ class PrimaryGatewayRefresher:
 
     It does so at the start, and again every few seconds while the locator is not in its normal state.
     Consul stops after the first success, and cannot recover if all gateways of the primary are
-    replaced at once.
+    replaced immediately.
     """
 
     def __init__(
@@ -135,9 +135,9 @@ WAITING_MAX = 256
 class Greeter:
     """Joins servers that were reported as `missed`, which exchanges the member lists.
 
-    Gossip does not notice a server that restarts at once. The new process answers pings, but knows no other
-    members until the next push/pull, up to a minute later. A server may also have missed that we joined,
-    because no gateway led there yet. Servers of proconsul look for other datacenters themselves
+    Gossip does not notice a server that restarts immediately. The new process answers pings, but knows no
+    other members until the next push/pull, up to a minute later. A server may also have missed that we
+    joined, because no gateway led there yet. Servers of proconsul look for other datacenters themselves
     (`WanJoiner`), Consul's do not. The sign of both cases is a connection, for RPC or for packets, that
     succeeds after it had failed or broken.
     """

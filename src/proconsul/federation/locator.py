@@ -178,7 +178,7 @@ class GatewayLocator:
         if self._failed.pop((gateway.address, datacenter), None) is not None:
             log.info("mesh gateway %s works again towards %s", gateway, datacenter)
 
-    # -- questions of the dialer and of the status report ----------------------------------
+    # -- queries of the dialer and of the status report ----------------------------------
 
     @property
     def in_normal_state(self) -> bool:

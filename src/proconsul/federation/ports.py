@@ -1,4 +1,4 @@
-"""The interface between the federation's duties on a leader and the server that runs them."""
+"""The interface between the federation's routines on a leader and the server that runs them."""
 
 from __future__ import annotations
 

@@ -19,7 +19,13 @@ from proconsul.domain.federation import (
     FederationState,
     FederationStateRequest,
 )
-from proconsul.federation.replicator import ForeignPrimaryError, Pace, Progress, Replicator, Source
+from proconsul.federation.replicator import (
+    ForeignPrimaryError,
+    Progress,
+    RateLimits,
+    Replicator,
+    Source,
+)
 from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
@@ -129,7 +135,7 @@ def federation_state_replicator(
     locator: GatewayLocator | None,
     metrics: Metrics,
     wall: Callable[[], float],
-    pace: Pace | None = None,
+    limits: RateLimits | None = None,
 ) -> Replicator:
     """Creates the replicator that runs on a secondary's leader."""
     return Replicator(
@@ -138,6 +144,6 @@ def federation_state_replicator(
         Source(server.replication_token, server.primary_appeared),
         metrics,
         wall,
-        pace,
+        limits,
         "consul.federation.replication",
     )

@@ -1,6 +1,6 @@
 """The loop in which a secondary's leader copies data that the primary owns.
 
-Follows `agent/consul/replication.go`: it makes a blocking query to the primary, compares the answer with
+Follows `agent/consul/replication.go`: it makes a blocking query to the primary, compares the response with
 our own state, and commits the differences to our Raft, at a limited rate. There is one `Replica` for each
 kind of data: federation states, config entries, intentions, CA roots, ACL tokens, policies and roles.
 Unlike in Consul, a list counts only if its source passed the same check before and after it (ADR 17).
@@ -62,7 +62,7 @@ class Source(NamedTuple):
     that this also held between them. It is None for a replica that checks its own deletions."""
 
 
-class Pace(Struct, frozen=True):
+class RateLimits(Struct, frozen=True):
     """Limits of a replicator. A round asks the primary, an apply is a commit to our Raft."""
 
     rounds_per_s: float = ROUNDS_PER_S
@@ -125,7 +125,7 @@ def token_hint(reason: str) -> str:
     if ACL_NOT_FOUND in reason:
         return " (the primary does not know acl.tokens.replication)"
     if PERMISSION_DENIED in reason:
-        return " (acl.tokens.replication is not set, or lacks a right in the primary)"
+        return " (acl.tokens.replication is not set, or lacks a permission in the primary)"
     return ""
 
 
@@ -184,19 +184,19 @@ class Replicator:
         source: Source,
         metrics: Metrics,
         wall: Callable[[], float],
-        pace: Pace | None = None,
+        limits: RateLimits | None = None,
         metrics_prefix: str = "",
     ) -> None:
         """`name` is the logger's name below `proconsul.replication`. `wall` returns Unix seconds."""
-        pace = pace or Pace()
+        limits = limits or RateLimits()
         self._log = logging.getLogger(f"proconsul.replication.{name}")
         self._round_once: Callable[[str], Awaitable[None]] = lambda token: self._round(
             replica, token
         )
         self._source, self._metrics, self._wall = source, metrics, wall
         self._prefix = metrics_prefix or f"consul.leader.replication.{name.replace('_', '-')}"
-        self._limiter = RateLimiter(pace.rounds_per_s, pace.rounds_burst)
-        self._apply_limiter = RateLimiter(pace.applies_per_s, pace.applies_burst)
+        self._limiter = RateLimiter(limits.rounds_per_s, limits.rounds_burst)
+        self._apply_limiter = RateLimiter(limits.applies_per_s, limits.applies_burst)
         self.status = ReplicationStatus()
         self.round_ended = Signal()
         self._verified: tuple[str, object] = ("", None)
@@ -305,14 +305,14 @@ class Replicator:
 
     def _failed(self, error: BaseException) -> None:
         status = self.status
-        text = str(error) or type(error).__name__
-        if text != status.last_error and FOREIGN_PRIMARY in text:
-            self._log.error("replication is suspended: %s: %s", text, remedy_for(text))
-        elif text != status.last_error:
+        message = str(error) or type(error).__name__
+        if message != status.last_error and FOREIGN_PRIMARY in message:
+            self._log.error("replication is suspended: %s: %s", message, remedy_for(message))
+        elif message != status.last_error:
             self._log.warning(
-                "replication error (will retry if still leader): %s%s", text, token_hint(text)
+                "replication error (will retry if still leader): %s%s", message, token_hint(message)
             )
-        status.last_error = text
+        status.last_error = message
         status.last_failure = self._wall()
         status.failures += 1
         status.failures_in_a_row += 1

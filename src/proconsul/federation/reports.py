@@ -1,7 +1,7 @@
 """What a server reports to agents: its survey of the federation, and details about itself.
 
 `Status` reads the JSON of `federation.status`. Agents and servers may differ in version, so a new field
-needs a default. The answers of the HTTP API are made from these types in `diagnostics/probes`.
+needs a default. The responses of the HTTP API are made from these types in `diagnostics/probes`.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ class ReplicaProgress(Record, frozen=True):
 
 
 class Survey(Record, frozen=True):
-    """The answer of `Internal.FederationSurvey`. `gateways` are by datacenter."""
+    """The response of `Internal.FederationSurvey`. `gateways` are by datacenter."""
 
     status: Status
     gateways: dict[str, list[RegisteredGateway]]
@@ -127,7 +127,7 @@ class Series(Record, frozen=True):
 
 
 class ServerDetails(Record, frozen=True):
-    """The answer of `Internal.ServerDetails`."""
+    """The response of `Internal.ServerDetails`."""
 
     version: str
     peers: list[RaftServer]

@@ -3,7 +3,7 @@
 The server probes everything at the same time: every server over the route of normal calls, and every
 gateway separately. Most failures behind a gateway look alike, since the connection ends before ServerHello.
 The server then asks the same gateway for a name of its own datacenter, and the other datacenter's gateways
-directly, if it has a route to them. The answers show whether the local gateway is at fault.
+directly, if it has a route to them. The responses show whether the local gateway is at fault.
 
 The report is the JSON of `GET /v1/internal/federation-status` and of `federation status -json`:
 
@@ -54,7 +54,7 @@ from proconsul.federation.status_causes import (
     is_denial,
     is_silent,
 )
-from proconsul.federation.status_judge import Judge
+from proconsul.federation.status_diagnosis import Diagnosis
 from proconsul.federation.status_probe import Outcome, Prober, TlsConnect
 from proconsul.federation.status_rows import replication_json, state_json, unusable_json
 from proconsul.rpc.dialer import Destination, Dialer
@@ -126,7 +126,7 @@ class StatusServer(Protocol):
     def local_gateways(self) -> Sequence[CheckServiceNode]: ...
 
     async def leader_of(self, datacenter: str, deadline: float) -> str:
-        """Returns the answer of `Status.Leader` there; "" without a leader. Raises `ProconsulError`."""
+        """Returns the response of `Status.Leader` there; "" without a leader. Raises `ProconsulError`."""
         ...
 
     @property
@@ -209,7 +209,7 @@ class _Datacenter:
             known = locator.known(name)
             self._has_route = bool(known)
             self._gateways = (known or locator.unused())[:GATEWAYS_MAX]
-        self._judge = Judge(
+        self._diagnosis = Diagnosis(
             name,
             locator,
             self._gateways,
@@ -225,7 +225,7 @@ class _Datacenter:
         calls: list[Callable[[], Any]] = [
             lambda: prober.timed(lambda until: server.leader_of(name, until))
         ]
-        calls.append(self._rights)
+        calls.append(self._check_permissions)
         calls += [partial(prober.gateway, gateway, name) for gateway in self._gateways]
         calls += [partial(self._ask_server, member) for member in self._members]
         (leader, whole_route), refused, *rest = await concurrently(calls)
@@ -235,10 +235,10 @@ class _Datacenter:
         if any(o.failure is not None and is_silent(o.failure) for o in through):
             through, remote = await self._look_beyond(through)
         servers = [
-            self._judge.server(m.node, o, through)
+            self._diagnosis.server(m.node, o, through)
             for m, o in zip(self._members, direct, strict=True)
         ]
-        failure = self._judge.verdict(whole_route, leader, servers, through) or refused
+        failure = self._diagnosis.verdict(whole_route, leader, servers, through) or refused
         row: dict[str, Any] = {
             "Datacenter": name,
             "Primary": name == server.primary_datacenter,
@@ -274,7 +274,7 @@ class _Datacenter:
         to = Destination(self.name, member.node, member.address)
         return await self._prober.server(to)
 
-    async def _rights(self) -> Failure | None:
+    async def _check_permissions(self) -> Failure | None:
         """Returns a failure if the primary denies us permissions that the federation needs."""
         server = self._server
         if self._is_own or self.name != server.primary_datacenter or server.locator is None:
@@ -309,11 +309,11 @@ class _Datacenter:
         answers: list[Outcome] = await concurrently(calls)
         home = dict(zip(local, answers, strict=False))
         beyond = list(zip(remote, answers[len(local) :], strict=True))
-        judged = [
-            self._judge.gateway(gateway, outcome, home.get(gateway), beyond)
+        diagnosed = [
+            self._diagnosis.gateway(gateway, outcome, home.get(gateway), beyond)
             for gateway, outcome in zip(self._gateways, through, strict=True)
         ]
-        return judged, beyond
+        return diagnosed, beyond
 
     def _remote(self) -> list[Gateway]:
         """Returns the datacenter's gateways, to be asked directly.

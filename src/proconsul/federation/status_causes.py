@@ -85,7 +85,7 @@ class Failure(Struct, frozen=True):
     needed: str = ""
     offered: tuple[str, ...] = field(default=())
     timed_out: bool = False
-    """True if the connection stayed open without an answer. A gateway without a route closes it."""
+    """True if the connection stayed open without a response. A gateway without a route closes it."""
 
     def as_json(self) -> dict[str, Any]:
         """Returns the fields that describe the failure in a row of the report."""
@@ -160,7 +160,7 @@ def _of_connect(error: ConnectError, reason: str, gateway: str) -> Failure:
 
 
 def _of_tls(error: TlsError, hop: Hop, reason: str, gateway: str) -> Failure:
-    text = str(error)
+    message = str(error)
     # The peer may reject our certificate after the handshake. The hop is still TLS, not RPC.
     hop = Hop.TLS if hop is Hop.RPC else hop
     match error:
@@ -176,9 +176,9 @@ def _of_tls(error: TlsError, hop: Hop, reason: str, gateway: str) -> Failure:
                 error.offered,
             )
         case TlsExpiredError():
-            return _expired(text, reason, gateway)
+            return _expired(message, reason, gateway)
         case TlsUnknownAuthorityError():
-            ours = "does not know the CA of our certificate" in text
+            ours = "does not know the CA of our certificate" in message
             return Failure(
                 Hop.TLS,
                 Cause.OUR_AUTHORITY_UNKNOWN if ours else Cause.UNKNOWN_AUTHORITY,
@@ -214,13 +214,13 @@ def _of_tls(error: TlsError, hop: Hop, reason: str, gateway: str) -> Failure:
             )
 
 
-def _expired(text: str, reason: str, gateway: str) -> Failure:
-    if "our certificate" in text:
+def _expired(message: str, reason: str, gateway: str) -> Failure:
+    if "our certificate" in message:
         cause, remedy = (
             Cause.OUR_CERTIFICATE_EXPIRED,
             "renew `cert_file` here, or correct the clock of the other host",
         )
-    elif "not yet valid" in text:
+    elif "not yet valid" in message:
         cause, remedy = (
             Cause.NOT_YET_VALID,
             "the clock of one of the two hosts is wrong: compare them",
@@ -238,7 +238,7 @@ def is_denial(reason: str) -> bool:
     return PERMISSION_DENIED in reason or ACL_NOT_FOUND in reason
 
 
-def denied(primary: str, right: str, reason: str, *, has_token: bool) -> Failure:
+def denied(primary: str, access: str, reason: str, *, has_token: bool) -> Failure:
     """The primary does not allow our server `operator = "<right>"` on federation states."""
     wanted = f"a token of {primary} with {TOKEN_RULES}"
     if not has_token:
@@ -248,10 +248,10 @@ def denied(primary: str, right: str, reason: str, *, has_token: bool) -> Failure
         problem = f"{primary} does not know the replication token that is set here"
         remedy = f"correct acl.tokens.replication on this datacenter's servers: {wanted}"
     else:
-        problem = f'the replication token lacks `operator = "{right}"`'
+        problem = f'the replication token lacks `operator = "{access}"`'
         remedy = f"add that permission in {primary}: acl.tokens.replication must be {wanted}"
     reason = (
-        f"datacenter {primary} does not allow us to {right} federation states: {reason}; {problem}"
+        f"datacenter {primary} does not allow us to {access} federation states: {reason}; {problem}"
     )
     return Failure(Hop.ACL, Cause.ACL, reason, remedy)
 

@@ -64,7 +64,7 @@ class Outcome(Struct, frozen=True):
 
 
 class Prober:
-    """Makes the probes of one report: at most `PROBES_MAX` at once, and none after `deadline`."""
+    """Makes the probes of one report: at most `PROBES_MAX` concurrently, and none after `deadline`."""
 
     def __init__(
         self,
@@ -99,16 +99,16 @@ class Prober:
         return await self._ping(dial, datacenter)
 
     async def timed(self, call: Callable[[float], Awaitable[str]]) -> tuple[str, Outcome]:
-        """Makes `call(deadline)`. Returns its answer ("" after a failure), and how long it took."""
+        """Makes `call(deadline)`. Returns its response ("" after a failure), and how long it took."""
         async with self._slots:
             until = self._until(PROBE_S)
             started = time.perf_counter()
             try:
                 async with asyncio.timeout_at(until):
-                    answer = await call(until)
+                    response = await call(until)
             except (ProconsulError, TimeoutError) as error:
                 return "", Outcome(failure_of(error))
-            return answer, Outcome(None, time.perf_counter() - started)
+            return response, Outcome(None, time.perf_counter() - started)
 
     async def _ping(self, dial: Callable[[float], Awaitable[Stream]], datacenter: str) -> Outcome:
         async with self._slots:
@@ -128,8 +128,8 @@ class Prober:
                 if stream is not None:
                     stream.abort()
 
-    def _until(self, patience_s: float) -> float:
-        return min(self._deadline, asyncio.get_running_loop().time() + patience_s)
+    def _until(self, timeout_s: float) -> float:
+        return min(self._deadline, asyncio.get_running_loop().time() + timeout_s)
 
 
 def milliseconds(seconds: float | None) -> float | None:

@@ -42,7 +42,7 @@ QUEUE_PACKETS = 128
 PEERS_MAX = 4096
 DIALS_MAX, DIALS_OF_DATACENTER_MAX = 256, 32
 """How many members may wait for their first packet connection, in total and in one datacenter. A ping can
-name any member as its source, and each answer then starts a TLS handshake."""
+name any member as its source, and each response then starts a TLS handshake."""
 
 _LENGTH = struct.Struct(">I")
 
@@ -104,7 +104,7 @@ class WanTransport:
             return
         peer = self._peers.get(node)
         if peer is None:
-            if not self._has_room(datacenter):
+            if not self._may_add(datacenter):
                 self._log_dropped(node)
                 return
             to = Destination(datacenter, short, address)
@@ -114,7 +114,7 @@ class WanTransport:
             _ = self._scope.spawn(f"packets/{node}", self._run_peer(node, peer))
         peer.queue.put_nowait(data)
 
-    def _has_room(self, datacenter: str) -> bool:
+    def _may_add(self, datacenter: str) -> bool:
         return (
             len(self._peers) < PEERS_MAX
             and len(self._dialling) < DIALS_MAX

@@ -135,7 +135,7 @@ class Bootstrapper:
         loop = asyncio.get_running_loop()
         for attempt in range(PEER_QUERIES_MAX):
             try:
-                answer = await self._pool.rpc(
+                response = await self._pool.rpc(
                     server.destination, method, body, loop.time() + PEER_QUERY_S
                 )
             except ProconsulError as error:
@@ -147,6 +147,6 @@ class Bootstrapper:
                 await asyncio.sleep(min(0.2 * 2**attempt, 5.0))
             else:
                 if not may_vote(server):
-                    return decode(answer, RaftStats).last_index > 1
-                return bool(decode(answer, list[str] | None))  # type: ignore[arg-type]
+                    return decode(response, RaftStats).last_index > 1
+                return bool(decode(response, list[str] | None))  # type: ignore[arg-type]
         return False

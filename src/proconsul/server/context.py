@@ -1,7 +1,7 @@
-"""What a subject may use of the server that it runs on.
+"""What a subsystem may use of the server that it runs on.
 
-Endpoints, timers, replication and the leader's duties get a `ServerContext`, never the whole server.
-If only one subject needs something, such as the gossip pools, it gets that as a further argument.
+Endpoints, timers, replication and the leader routines get a `ServerContext`, never the whole server.
+If only one subsystem needs something, such as the gossip pools, it gets that as a further argument.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from proconsul.rpc.blocking import BlockingLimits
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.runtime.scheduler import FairSemaphore
-from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesUnderWay, rows_of
+from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesInFlight, rows_of
 from proconsul.server.primary.source import Primary
 from proconsul.server.writers import Writers
 from proconsul.state.errors import StateError
@@ -55,7 +55,7 @@ class CallDatacenter(Protocol):
 
 
 class ServerContext:
-    """The state of one server, its log, and the tools that all subjects share."""
+    """The state of one server, its log, and the tools that all subsystems share."""
 
     def __init__(
         self,
@@ -77,11 +77,11 @@ class ServerContext:
         self.rng = random.SystemRandom()
         self.blocking_limits = BlockingLimits(config.default_query_s, config.max_query_s)
         self.primary_appeared = Signal()
-        """Fires when the primary datacenter can be reached again. Retry at once then."""
+        """Fires when the primary datacenter can be reached again. Retry immediately then."""
         self.primary = Primary(self)
         """The source of replication in a secondary datacenter."""
         self.call = call
-        """`call(method, request)` returns the answer of the responsible server, which may be this one."""
+        """`call(method, request)` returns the response of the responsible server, which may be this one."""
         self.call_datacenter = call_datacenter
         """`call_datacenter(method, datacenter, request)` asks a server of that datacenter."""
         self.spawn = scope.spawn
@@ -89,8 +89,8 @@ class ServerContext:
         self._raft, self._readiness = raft, readiness
         self._servers_for = servers_for
         self._clock = asyncio.get_running_loop().time
-        self._under_way = WritesUnderWay(self._barrier)
-        self.writers = Writers(self._under_way)
+        self._in_flight = WritesInFlight(self._barrier)
+        self.writers = Writers(self._in_flight)
 
     @property
     def is_leader(self) -> bool:
@@ -131,11 +131,12 @@ class ServerContext:
     async def settled(self, type_: MessageType, request: Any) -> None:
         """Returns once no write is in progress to the rows that `request` would change.
 
-        The caller's rights can then be judged by these rows. Call `apply` without another `await` between.
+        The caller's permissions can then be evaluated by these rows. Call `apply` without another `await`
+        between.
         """
         if not self._readiness.is_whole:
-            self._under_way.doubt()  # a former leader's writes may not be applied here yet
-        await self._under_way.settled(rows_of(type_, request, self.store, judged=True))
+            self._in_flight.doubt()  # a former leader's writes may not be applied here yet
+        await self._in_flight.settled(rows_of(type_, request, self.store, authorizing=True))
 
     async def _barrier(self) -> None:
         await self._raft.barrier(self._clock() + APPLY_S)
@@ -161,7 +162,7 @@ class ServerContext:
         rows = rows_of(type_, request, self.store) if marks_rows else None
         write = self._raft.apply(data, self._clock() + APPLY_S)
         try:
-            result = await (self._under_way.track(rows, write) if rows else write)
+            result = await (self._in_flight.track(rows, write) if rows else write)
         except (asyncio.CancelledError, ApplyTimeout):
             self.writers.abandoned()
             raise

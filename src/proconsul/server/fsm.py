@@ -52,7 +52,7 @@ class RaftFsm:
         return result
 
     def snapshot(self) -> Iterator[bytes]:
-        """Returns the state of this moment, in pieces."""
+        """Returns the current state, in chunks."""
         return self._fsm.snapshot()
 
     def rebuild(self) -> Callable[[], None]:
@@ -64,16 +64,16 @@ class RaftFsm:
         size = reader.seek(0, os.SEEK_END)
         reader.seek(0)
 
-        def pieces() -> Iterator[bytes]:
-            while piece := reader.read(RESTORE_CHUNK):
-                yield piece
+        def chunks() -> Iterator[bytes]:
+            while chunk := reader.read(RESTORE_CHUNK):
+                yield chunk
 
         # Most restored rows stay for long, so later collections can skip them. Collect before that: frozen
         # garbage is never freed, and after the restore there are many more objects to look at.
         large = size >= FREEZE_BYTES_MIN
         if large:
             gc.collect()
-        replace = self._fsm.load(pieces())
+        replace = self._fsm.load(chunks())
         if large:
             gc.freeze()
         return replace

@@ -1,10 +1,10 @@
 """Writes that are proposed to Raft but not applied yet, by the rows that they change.
 
-An endpoint judges a caller's rights by stored rows before it proposes a write. A write that is already in
-the log could change such a row in between, so that the caller overwrites what belongs to somebody else. The
-leader therefore waits until no write to the same rows is under way, then judges and proposes without
-suspending. The log keeps the order of proposals: nothing comes between the judgement and the change. This
-needs no field in the commands, which stay as Consul's servers know them.
+An endpoint evaluates a caller's permissions by stored rows before it proposes a write. A write that is
+already in the log could change such a row in between, so that the caller overwrites what belongs to somebody
+else. The leader therefore waits until no write to the same rows is in flight, then authorizes and proposes
+without suspending. The log keeps the order of proposals: nothing comes between the authorization and the
+change. This needs no field in the commands, which stay as Consul's servers know them.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ AWAITED_ONLY_WITH_ACLS = frozenset({MessageType.REGISTER, MessageType.DEREGISTER
 """Only ACL checks wait for these commands, so their rows are not marked if ACLs are disabled."""
 
 
-class WritesUnderWay:
+class WritesInFlight:
     """`barrier` returns once all earlier proposals are applied."""
 
     def __init__(self, barrier: Callable[[], Awaitable[None]]) -> None:
@@ -108,20 +108,21 @@ class WritesUnderWay:
 
 
 def rows_of(
-    type_: MessageType, request: Any, store: Store, *, judged: bool = False
+    type_: MessageType, request: Any, store: Store, *, authorizing: bool = False
 ) -> frozenset[Hashable]:
-    """Returns the rows that a command changes or, with `judged`, those that decide about the rights for it.
+    """Returns the rows that a command changes or, with `authorizing`, those that decide about the permissions
+    for it.
 
     The two differ so that writes of different services on one node do not wait for each other.
     """
     if type_ is MessageType.KVS:  # most writes
         return _NO_ROWS
     if type_ is MessageType.REGISTER:
-        return frozenset(_registered(request, store, judged=judged))
+        return frozenset(_registered(request, store, authorizing=authorizing))
     if type_ is MessageType.DEREGISTER:
-        return frozenset(_deregistered(request, judged=judged))
+        return frozenset(_deregistered(request, authorizing=authorizing))
     if type_ is MessageType.TXN:
-        return frozenset(_transacted(request, store, judged=judged))
+        return frozenset(_transacted(request, store, authorizing=authorizing))
     if type_ is MessageType.PREPARED_QUERY and request.query is not None:
         return frozenset((("query", uuid_key(request.query.id)),))
     if type_ is MessageType.INTENTION and request.intention is not None:
@@ -131,39 +132,41 @@ def rows_of(
     return _NO_ROWS
 
 
-def _transacted(request: TxnRequest, store: Store, *, judged: bool) -> Iterator[Hashable]:
+def _transacted(request: TxnRequest, store: Store, *, authorizing: bool) -> Iterator[Hashable]:
     for op in request.ops or ():
-        if op.kv is not None:  # its other parts are neither judged nor applied
+        if op.kv is not None:  # its other parts are neither authorized nor applied
             continue
         # A row that is only read is not marked. Otherwise its readers could keep its owner waiting.
-        if not judged and not writes(op):
+        if not authorizing and not writes(op):
             continue
         if op.node is not None:
             yield from _node(op.node.node.node, op.node.node.id, store)
         elif op.service is not None:
             yield _service(op.service.node, op.service.service)
         elif op.check is not None:
-            yield from _checks(go_lower(op.check.check.node), (op.check.check,), judged=judged)
+            yield from _checks(
+                go_lower(op.check.check.node), (op.check.check,), authorizing=authorizing
+            )
 
 
-def _registered(request: RegisterRequest, store: Store, *, judged: bool) -> Iterator[Hashable]:
+def _registered(request: RegisterRequest, store: Store, *, authorizing: bool) -> Iterator[Hashable]:
     node = go_lower(request.node)
-    if judged or request.changes_node(store.tables.nodes.get(node)):
+    if authorizing or request.changes_node(store.tables.nodes.get(node)):
         yield from _node(request.node, request.id, store)
     if request.service is not None:
         yield _service(node, request.service)
     checks = (*(request.checks or ()), *((request.check,) if request.check else ()))
     if checks:
-        yield from _checks(node, checks, judged=judged)
+        yield from _checks(node, checks, authorizing=authorizing)
 
 
-def _deregistered(request: DeregisterRequest, *, judged: bool) -> Iterator[Hashable]:
+def _deregistered(request: DeregisterRequest, *, authorizing: bool) -> Iterator[Hashable]:
     node = go_lower(request.node)
     if request.service_id:
         yield "service", node, go_lower(request.service_id)
     elif request.check_id:
         yield "check", node, go_lower(request.check_id)
-    if judged or not (request.service_id or request.check_id):
+    if authorizing or not (request.service_id or request.check_id):
         yield "node", node
 
 
@@ -172,11 +175,11 @@ def _service(node: str, service: NodeService) -> Hashable:
     return "service", go_lower(node), go_lower(service.id or service.service)
 
 
-def _checks(node: str, checks: Sequence[HealthCheck], *, judged: bool) -> list[Hashable]:
+def _checks(node: str, checks: Sequence[HealthCheck], *, authorizing: bool) -> list[Hashable]:
     rows: list[Hashable] = [
         ("check", node, go_lower(each.check_id or each.name)) for each in checks
     ]
-    if judged:
+    if authorizing:
         service_ids = {check.service_id for check in checks}
         rows += [("service", node, go_lower(each)) for each in service_ids if each]
     return rows

@@ -1,6 +1,6 @@
 """What only the leader does, from winning an election to losing it (agent/consul/leader.go).
 
-The duties themselves belong to the subjects.
+The routines themselves belong to the subsystems.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class LeaderRoutines:
         """If True, tasks of this term that still run must not change `readiness`."""
 
     async def run(self) -> None:
-        """Prepares this server to lead, then does all duties until cancelled."""
+        """Prepares this server to lead, then runs all leader routines until cancelled."""
         name = self._context.config.identity.node_name.encode()
         try:
             await self._lan.user_event(NEW_LEADER_EVENT, name)
@@ -59,8 +59,8 @@ class LeaderRoutines:
         await self._prepare()
         async with TaskScope("leader") as scope:
             for subsystem in self._subsystems:
-                for duty, work in subsystem.leader_routines.items():
-                    _ = scope.supervise(duty, work)
+                for routine, work in subsystem.leader_routines.items():
+                    _ = scope.supervise(routine, work)
             self.establish(established=True)
             try:
                 await self.members.run()
@@ -73,7 +73,7 @@ class LeaderRoutines:
             self._readiness.establish(established=established)
 
     async def _prepare(self) -> None:
-        """Applies all earlier writes, and writes the rows that the subjects need.
+        """Applies all earlier writes, and writes the rows that the subsystems need.
 
         If that fails, hands leadership to another server. As long as none takes it, tries again.
         """
@@ -101,24 +101,24 @@ class LeaderRoutines:
 
 
 class Leadership:
-    """Takes up the leader's duties when this server wins an election, and ends them when it loses."""
+    """Starts the leader routines when this server wins an election, and ends them when it loses."""
 
     def __init__(
         self, scope: TaskScope, readiness: Readiness, new_routines: Callable[[], LeaderRoutines]
     ) -> None:
         self._scope, self._readiness, self._new_routines = scope, readiness, new_routines
         self.leader_routines: LeaderRoutines | None = None
-        """The duties of the current term; None while another server leads."""
+        """The routines of the current term; None while another server leads."""
         self._task: asyncio.Future[None] | None = None
         self._begun = asyncio.Event()
         self._ended = False
 
     def begin(self) -> None:
-        """Lets the duties begin. A single server wins its election before its gossip pools have started."""
+        """Lets the routines begin. A single server wins its election before its gossip pools have started."""
         self._begun.set()
 
     def end(self) -> None:
-        """Takes up no more duties, because the server stops."""
+        """Starts no more routines, because the server stops."""
         self._ended = True
 
     def changed(self, is_leader: bool) -> None:
@@ -159,7 +159,7 @@ class Leadership:
             except (ProconsulError, TimeoutError) as error:
                 log.error("leader loop failed, starting again: %s", error)
             except Exception:
-                # A leader that does not do its duties would be worse than no leader.
+                # A leader that does not run its routines would be worse than no leader.
                 log.exception("leader loop failed, starting again")
             await asyncio.sleep(LEAD_AGAIN_S)
 
@@ -167,9 +167,9 @@ class Leadership:
 
     @contextmanager
     def not_ready(self) -> Iterator[None]:
-        """Holds `consistent` reads back while the state is replaced, and until the duties have begun again.
+        """Holds `consistent` reads back while the state is replaced, and until the routines have begun again.
 
-        If the block raises, the state has not changed, and the duties continue.
+        If the block raises, the state has not changed, and the routines continue.
         """
         leader_routines, was_established = self.leader_routines, self._readiness.is_established
         self._readiness.is_established = False
@@ -181,7 +181,7 @@ class Leadership:
             raise
 
     async def reassert(self) -> None:
-        """Begins the duties again, because the state was replaced. Returns once they run.
+        """Begins the routines again, because the state was replaced. Returns once they run.
 
         Raises `LeadershipLost`.
         """
@@ -191,7 +191,7 @@ class Leadership:
         task.cancel()
         try:
             await asyncio.wait([task])
-        finally:  # also if the caller is cancelled: a leader must have its duties
+        finally:  # also if the caller is cancelled: a leader must have its routines
             if self.leader_routines is leader_routines and not self._ended:
                 self._start_leader_routines()
         mine = self.leader_routines

@@ -1,6 +1,6 @@
 """The leader keeps the catalog and Raft's configuration in step with the members of the LAN pool.
 
-A member event is handled at once. Every minute, all members are compared with the catalog. What has to be
+A member event is handled immediately. Every minute, all members are compared with the catalog. What has to be
 written for one member is decided in `reconcile`.
 """
 

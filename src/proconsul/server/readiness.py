@@ -25,7 +25,7 @@ class Readiness:
         self.is_whole = False
         """True if this server leads and has applied all earlier writes."""
         self.is_established = False
-        """True if this server leads and does all duties of a leader. `consistent` reads need that."""
+        """True if this server leads and runs all leader routines. `consistent` reads need that."""
         self.established = Signal()
         """Fires when `is_established` changes."""
         self._heard_from_leader = False

@@ -21,7 +21,7 @@ M = TypeVar("M", bound=QueryMeta)
 
 
 class Sharing(NamedTuple):
-    """Requests with equal fields share an answer if these are equal, too."""
+    """Requests with equal fields share a response if these are equal, too."""
 
     cache: QueryCache
     method: str
@@ -29,7 +29,7 @@ class Sharing(NamedTuple):
 
 
 class RequestError(DomainError):
-    """A request that makes no sense. The text is the same as in Consul."""
+    """A request that makes no sense. The message is the same as in Consul."""
 
 
 def refuse(problem: str | None) -> None:
@@ -39,7 +39,7 @@ def refuse(problem: str | None) -> None:
 
 
 def meta(context: ServerContext, index: int) -> dict[str, Any]:
-    """Returns the fields of `QueryMeta` for an answer that is given now."""
+    """Returns the fields of `QueryMeta` for a response that is given now."""
     known_leader, last_contact_ns = context.contact()
     return {"index": index, "known_leader": known_leader, "last_contact_ns": last_contact_ns}
 
@@ -104,7 +104,7 @@ async def scan(
 
 
 def _note(options: QueryOptions, index: int, watch: Watch) -> None:
-    """Notes what the answer follows from, if somebody wants to give it again.
+    """Notes what the response follows from, if somebody wants to give it again.
 
     Rows in the order of their distance also depend on coordinates, which the query's watch does not know.
     """

@@ -91,6 +91,6 @@ class ServerRoutes:
         )
 
     def _answers_again(self, datacenter: str) -> None:
-        """Lets replication continue at once when the primary answers again."""
+        """Lets replication continue immediately when the primary answers again."""
         if datacenter == self._context.config.identity.primary_datacenter:
             self._context.primary_appeared.fire()

@@ -1,7 +1,7 @@
 """A Consul server: gossip, Raft, RPC and the federation, composed and supervised.
 
-`Server` connects the parts, and starts and stops them. The subjects answer its calls and do the duties of the
-leader. They get a `ServerContext`.
+`Server` connects the parts, and starts and stops them. The subsystems answer its calls and run the routines
+of the leader. They get a `ServerContext`.
 """
 
 from __future__ import annotations
@@ -236,7 +236,7 @@ class Server:
         await departure.leave(self.config, self.raft, self.network.gossip, self.routes)
 
     async def aclose(self) -> None:
-        """Hands leadership over, then stops everything at once. May be called twice."""
+        """Hands leadership over, then stops everything immediately. May be called twice."""
         if self._protocols.has_ended:
             return
         self.leadership.end()
@@ -295,7 +295,7 @@ class Server:
     def call(
         self, method: Method[RequestT, ResponseT], request: RequestT
     ) -> Coroutine[Any, Any, ResponseT]:
-        """Returns the answer of the responsible server, which may be this one. Raises `ProconsulError`."""
+        """Returns the response of the responsible server, which may be this one. Raises `ProconsulError`."""
         return self._forwarder.call(method, request)
 
     def call_datacenter(
@@ -313,7 +313,7 @@ class Server:
 
     @property
     def ready_for_consistent_reads(self) -> bool:
-        """True if this server leads and does all duties of a leader."""
+        """True if this server leads and runs all leader routines."""
         return self.readiness.is_established
 
     def stats(self) -> dict[str, dict[str, str]]:

@@ -1,4 +1,4 @@
-"""What one subject, such as sessions or the key-value store, contributes to a server."""
+"""What one subsystem, such as sessions or the key-value store, contributes to a server."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ Work: TypeAlias = Callable[[], Awaitable[None]]
 
 
 class Subsystem(Struct, frozen=True):
-    """`server.subsystems` lists all subjects. The keys of loops are their names in the log."""
+    """`server.subsystems` lists all subsystems. The keys of loops are their names in the log."""
 
     endpoints: Sequence[Endpoint]
     prepare: Work | None = None
@@ -24,4 +24,4 @@ class Subsystem(Struct, frozen=True):
     loops: Mapping[str, Work] = field(default_factory=dict)
     """The loops that run on every server."""
     replicators: Mapping[str, Replicator] = field(default_factory=dict)
-    """The replicators among the duties, by the kind of data that reports show."""
+    """The replicators among the routines, by the kind of data that reports show."""

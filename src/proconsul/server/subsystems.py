@@ -1,6 +1,6 @@
-"""Lists the subjects of a server. They answer all its calls and do all duties of the leader.
+"""Lists the subsystems of a server. They answer all its calls and run all leader routines.
 
-Only this module sees the whole server. Each subject gets the context, and the parts that only it needs.
+Only this module sees the whole server. Each subsystem gets the context, and the parts that only it needs.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 def subsystems(server: Server) -> list[Subsystem]:
-    """Returns all subjects, in the order in which a new leader prepares them."""
+    """Returns all subsystems, in the order in which a new leader prepares them."""
     context, network, wan = server.context, server.network, server.wan
     datacenters = partial(nearest_datacenters, network.router, wan)
     found = [

@@ -1,4 +1,4 @@
-"""Limits how many writes one client has under way.
+"""Limits how many writes one client has in flight.
 
 The log has one order, so a write waits for all that were proposed before it. Some small commands take long to
 apply. A transaction that deletes a large tree and then fails can even be repeated for ever. Without a limit,
@@ -15,7 +15,7 @@ from weakref import WeakValueDictionary
 
 from proconsul.rpc.table import Call
 from proconsul.runtime.clients import client
-from proconsul.server.in_flight import WritesUnderWay
+from proconsul.server.in_flight import WritesInFlight
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -25,10 +25,10 @@ WRITES_MAX, LONG_WRITES_MAX = 64, 4
 
 
 class Writers:
-    """Makes a client's further writes wait, before their rights are checked."""
+    """Makes a client's further writes wait, before their permissions are checked."""
 
-    def __init__(self, under_way: WritesUnderWay) -> None:
-        self._under_way = under_way
+    def __init__(self, in_flight: WritesInFlight) -> None:
+        self._in_flight = in_flight
         self._slots = WeakValueDictionary[Hashable, asyncio.Semaphore]()
         """An entry lasts as long as a write of its client waits or runs."""
 
@@ -37,7 +37,7 @@ class Writers:
         write: Callable[[R, Call], Awaitable[T]],
         may_be_long: Callable[[R], bool] | None = None,
     ) -> Callable[[R, Call], Awaitable[T]]:
-        """Returns a handler that calls `write` once the current `client` has room for it."""
+        """Returns a handler that calls `write` once the current `client` has capacity for it."""
 
         async def handler(request: R, call: Call) -> T:
             key, is_long = _client_key(), may_be_long is not None and may_be_long(request)
@@ -45,8 +45,8 @@ class Writers:
                 slots = asyncio.Semaphore(LONG_WRITES_MAX if is_long else WRITES_MAX)
                 self._slots[key, is_long] = slots
             async with slots:
-                if self._under_way.is_in_doubt(key):
-                    await self._under_way.decide()
+                if self._in_flight.is_in_doubt(key):
+                    await self._in_flight.decide()
                 return await write(request, call)
 
         return handler
@@ -56,7 +56,7 @@ class Writers:
 
         Otherwise a client could free its slots by cancelling its calls.
         """
-        self._under_way.doubt(frozenset((_client_key(),)))
+        self._in_flight.doubt(frozenset((_client_key(),)))
 
 
 def _client_key() -> Hashable:

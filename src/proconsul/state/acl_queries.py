@@ -1,6 +1,6 @@
 """Reads of the ACL tables (`agent/consul/state/acl.go`).
 
-Links in the answers show the present names of what they lead to. Links that lead nowhere are left out.
+Links in the results show the present names of what they lead to. Links that lead nowhere are left out.
 """
 
 from __future__ import annotations
@@ -62,13 +62,13 @@ class AclQueries:
 
     def by_id(self, table: Table[Row], row_id: str) -> QueryResult[Row | None]:
         _check_id(row_id, table)
-        return self._answer(
+        return self._result(
             table, self._fresh(table, table.rows(self._tables()).get(uuid_key(row_id)))
         )
 
     def by_ids(self, table: Table[Row], ids: Iterable[str]) -> Steps[QueryResult[list[Row]]]:
         """The rows that exist, each once. Tokens are found by their accessors, expired or not."""
-        answer, seen = self._answer(table, list[Row]()), set[str]()
+        result, seen = self._result(table, list[Row]()), set[str]()
         for count, row_id in enumerate(ids, start=1):
             _check_id(row_id, table)
             if (key := uuid_key(row_id)) not in seen:
@@ -77,13 +77,13 @@ class AclQueries:
                 row = table.named(t, key) if is_token else table.rows(t).get(key)
                 if row is not None:
                     seen.add(key)
-                    answer.value.append(row)
+                    result.value.append(row)
             if count % ROWS_PER_STEP == 0:
                 yield
-        return answer._replace(value=(yield from mapped(answer.value, self.refresher(table))))
+        return result._replace(value=(yield from mapped(result.value, self.refresher(table))))
 
     def by_name(self, table: Table[Row], name: str) -> QueryResult[Row | None]:
-        return self._answer(table, self._fresh(table, table.named(self._tables(), go_lower(name))))
+        return self._result(table, self._fresh(table, table.named(self._tables(), go_lower(name))))
 
     def stored(self, table: Table[Named], row_id: str) -> Named | None:
         """Returns a row cheaply: the ID is not checked, and the links are not brought up to date."""
@@ -97,11 +97,11 @@ class AclQueries:
         self, table: Table[Row], wanted: Callable[[Row], bool] = lambda _: True
     ) -> Steps[QueryResult[list[Row]]]:
         """All rows that are `wanted`, by their keys: ids, names of methods, secrets of tokens."""
-        answer = self._answer(table, list(table.rows(self._tables()).values()))
-        found = sorted((yield from chosen(answer.value, wanted)), key=table.key)
-        return answer._replace(value=(yield from mapped(found, self.refresher(table))))
+        result = self._result(table, list(table.rows(self._tables()).values()))
+        found = sorted((yield from chosen(result.value, wanted)), key=table.key)
+        return result._replace(value=(yield from mapped(found, self.refresher(table))))
 
-    def _answer(self, table: Table[Any], value: T) -> QueryResult[T]:
+    def _result(self, table: Table[Any], value: T) -> QueryResult[T]:
         names = (table.index, *_LINKED.get(table.index, ()))
         index = self._tables().max_index(*names) if self.was_written(table) else 1
         return QueryResult(index, value, Watch(self._watches, names))
@@ -115,7 +115,7 @@ class AclQueries:
 
     def token_by_secret(self, secret: str) -> QueryResult[ACLToken | None]:
         """Expired or not."""
-        return self._answer(TOKENS, self._fresh(TOKENS, TOKENS.rows(self._tables()).get(secret)))
+        return self._result(TOKENS, self._fresh(TOKENS, TOKENS.rows(self._tables()).get(secret)))
 
     def token_by_accessor(self, accessor: str) -> QueryResult[ACLToken | None]:
         """Expired or not."""
@@ -147,11 +147,11 @@ class AclQueries:
         """Tokens of before Consul 1.4, which have no accessor yet."""
         t = self._tables()
         if len(TOKENS.rows(t)) == len(t.names.get(TOKENS.record, ())):  # all have an accessor
-            return self._answer(TOKENS, [])
+            return self._result(TOKENS, [])
         found = sorted(
             (row for row in TOKENS.rows(t).values() if not row.accessor_id), key=TOKENS.key
         )
-        return self._answer(TOKENS, [self._refreshed_token(row) for row in found[:limit]])
+        return self._result(TOKENS, [self._refreshed_token(row) for row in found[:limit]])
 
     def expired_tokens(self, *, local: bool, now_ns: int, limit: int) -> list[ACLToken]:
         """Tokens of one locality that have expired, the first ones first."""

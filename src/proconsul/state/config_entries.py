@@ -149,11 +149,11 @@ class ConfigEntryQueries:
         kinds = {kind} if kind else c.ENTRY_TYPES.keys() - {c.SERVICE_INTENTIONS}
         rows = self._tables().config_entries
         keys = sorted(key for key in rows if key[0] in kinds)
-        return self._answer(kind, [rows[key] for key in keys])
+        return self._result(kind, [rows[key] for key in keys])
 
     def get(self, kind: str, name: str) -> QueryResult[c.ConfigEntry | None]:
         """Returns one entry. The case of letters in its name does not matter."""
-        return self._answer(kind, self.find(kind, name))
+        return self._result(kind, self.find(kind, name))
 
     def find(self, kind: str, name: str) -> c.ConfigEntry | None:
         """Does the same as `get` without an index and a watch, which cost more than the lookup."""
@@ -185,6 +185,6 @@ class ConfigEntryQueries:
         """Returns one entry, given its struct."""
         return cast("QueryResult[E | None]", self.get(type_.KIND, name))
 
-    def _answer(self, kind: str, value: T) -> QueryResult[T]:
+    def _result(self, kind: str, value: T) -> QueryResult[T]:
         index = max(self._tables().max_index(_index_of(kind)), 1)
         return QueryResult(index, value, Watch(self._watches, (_index_of(kind),)))

@@ -1,4 +1,4 @@
-"""Errors of the state store. The FSM returns them as results; endpoints turn them into answers."""
+"""Errors of the state store. The FSM returns them as results; endpoints turn them into results."""
 
 from __future__ import annotations
 

@@ -94,7 +94,7 @@ class Fsm:
             raise FsmError(f"command of type {number}: {error}") from error
 
     def snapshot(self) -> Iterator[bytes]:
-        """The state of this moment in pieces, encoded while iterated; later writes do not show."""
+        """The current state in chunks, encoded while iterated; later writes do not show."""
         return snapshot.dump(self._written.tables, self._written.index_rows(), self._chunker)
 
     def rebuild(self) -> Callable[[], None]:
@@ -108,17 +108,17 @@ class Fsm:
 
         return publish
 
-    def restore(self, pieces: Iterable[bytes]) -> None:
+    def restore(self, chunks: Iterable[bytes]) -> None:
         """Replace the whole state. Raises `FsmError` and keeps the old one if it is damaged."""
-        self.load(pieces)()
+        self.load(chunks)()
 
-    def load(self, pieces: Iterable[bytes]) -> Callable[[], None]:
+    def load(self, chunks: Iterable[bytes]) -> Callable[[], None]:
         """Reads a snapshot into new tables, and returns a function that replaces the state by them.
 
         Reading does not use the present state, so a worker thread may do it. Raises `FsmError` if the
         snapshot is damaged.
         """
-        tables, chunker = restore.load(pieces)
+        tables, chunker = restore.load(chunks)
 
         def replace() -> None:
             self._chunker = chunker

@@ -14,7 +14,7 @@ from proconsul.domain.config_entries.kinds import (
 )
 from proconsul.domain.config_entries.service_defaults import protocol_of
 from proconsul.domain.gateways import GatewayService
-from proconsul.state.catalog_queries import CatalogQueries
+from proconsul.state.catalog.queries import CatalogQueries
 from proconsul.state.config_entries import ConfigEntryQueries
 from proconsul.state.tables import GATEWAY_SERVICES, Tables
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry

@@ -72,11 +72,11 @@ class IntentionQueries:
 
     def all(self) -> Steps[QueryResult[Ranked]]:
         """Returns all intentions in the order in which they decide. They are sorted once per change."""
-        answer = self._answer(self._ranked)
+        result = self._result(self._ranked)
         generation = self._watches.generation
         version = (generation, self._tables().max_index(*_INDEXES))
         if self._ranked_version == version:
-            return answer
+            return result
         rows, entries = self.stored().value
         converted, sources = {}, []
         for entry in entries:
@@ -87,7 +87,7 @@ class IntentionQueries:
         self._sources = converted
         self._ranked = ixn.ranked(merged(rows, sources) if sources else rows)
         self._ranked_version = version
-        return answer._replace(value=self._ranked)
+        return result._replace(value=self._ranked)
 
     def stored(self) -> QueryResult[Stored]:
         """Returns both forms as they are stored."""
@@ -95,7 +95,7 @@ class IntentionQueries:
         entries = [
             e for e in t.config_entries.values() if isinstance(e, ServiceIntentionsConfigEntry)
         ]
-        return self._answer(Stored(list(INTENTIONS.rows(t).values()), entries))
+        return self._result(Stored(list(INTENTIONS.rows(t).values()), entries))
 
     def entry(self, destination: str) -> ServiceIntentionsConfigEntry | None:
         """Returns the entry of a destination. The case of letters does not matter."""
@@ -117,15 +117,15 @@ class IntentionQueries:
 
     def find(self, intention_id: str) -> Steps[QueryResult[Intention | None]]:
         """Returns the row, or the source of an entry, that has this ID."""
-        if (answer := self.get(intention_id)).value is not None:
-            return answer
+        if (result := self.get(intention_id)).value is not None:
+            return result
         index, ranked, watch = yield from self.all()
         return QueryResult(index, ranked.by_id.get(uuid_key(intention_id)), watch)
 
     def get(self, intention_id: str) -> QueryResult[Intention | None]:
         """Returns one row by its ID. The case of letters does not matter."""
-        return self._answer(INTENTIONS.rows(self._tables()).get(uuid_key(intention_id)))
+        return self._result(INTENTIONS.rows(self._tables()).get(uuid_key(intention_id)))
 
-    def _answer(self, value: T) -> QueryResult[T]:
+    def _result(self, value: T) -> QueryResult[T]:
         index = max(self._tables().max_index(*_INDEXES), 1)
         return QueryResult(index, value, Watch(self._watches, _INDEXES))

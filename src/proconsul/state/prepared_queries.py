@@ -33,7 +33,7 @@ _BY_ID = "prepared query templates can only be resolved up by name, not by ID"
 
 
 class QueryError(DomainError):
-    """The requested query cannot be resolved. The text is Consul's."""
+    """The requested query cannot be resolved. The message is Consul's."""
 
 
 def apply(tx: Transaction, body: bytes) -> None:
@@ -124,14 +124,14 @@ class PreparedQueries:
         """Returns one query. Raises `QueryError` if `query_id` does not look like an ID."""
         if problem := id_problem(query_id, "failed prepared query lookup"):
             raise QueryError(problem)
-        return self._answer(QUERIES.rows(self._tables()).get(uuid_key(query_id)))
+        return self._result(QUERIES.rows(self._tables()).get(uuid_key(query_id)))
 
     def all(self) -> QueryResult[list[PreparedQuery]]:
         """Returns all queries, sorted by ID."""
         rows = QUERIES.rows(self._tables())
-        return self._answer([rows[key] for key in sorted(rows)])
+        return self._result([rows[key] for key in sorted(rows)])
 
-    def _answer(self, value: T) -> QueryResult[T]:
+    def _result(self, value: T) -> QueryResult[T]:
         watch = Watch(self._watches, (QUERIES.index,))
         return QueryResult(max(self._tables().max_index(QUERIES.index), 1), value, watch)
 
@@ -160,7 +160,8 @@ class PreparedQueries:
         return (yield from template.render(id_or_name, segment))
 
     def unnamed_bytes(self, *, without: str) -> Counter[str]:
-        """Returns the bytes of the queries that need no rights, by session. `without` is an ID to skip."""
+        """Returns the bytes of the queries that need no permissions, by session. `without` is an ID to
+        skip."""
         index, found, without = self._current(), Counter[str](), uuid_key(without)
         for key, kept in index.ids.items():
             if kept.query.acl_prefix is None and key != without:

@@ -51,13 +51,13 @@ _BATCH_RECORDS = 1024
 """The records of one transaction. This bounds its undo log."""
 
 
-def load(pieces: Iterable[bytes]) -> tuple[Tables, Chunker]:
+def load(chunks: Iterable[bytes]) -> tuple[Tables, Chunker]:
     """Reads a snapshot into new tables.
 
     Raises `FsmError` if it is damaged, truncated or has a record of unknown type.
     """
     try:
-        return _load(filter(None, split_records(pieces)))
+        return _load(filter(None, split_records(chunks)))
     except (WireError, StateError) as error:
         problem = f"snapshot cannot be restored: {error}"
     except FsmError as error:
@@ -77,16 +77,16 @@ def _load(batches: Iterator[list[bytes]]) -> tuple[Tables, Chunker]:
     return tables, chunker
 
 
-def config_entry_kinds(pieces: Iterable[bytes]) -> set[str]:
+def config_entry_kinds(chunks: Iterable[bytes]) -> set[str]:
     """Returns the kinds of the config entries in a snapshot. Raises `FsmError` if it is damaged."""
-    records = chain.from_iterable(split_records(pieces))
+    records = chain.from_iterable(split_records(chunks))
     try:
         return {open_request(r[1:])[1] for r in records if r[0] == MessageType.CONFIG_ENTRY}
     except WireError as error:
         raise FsmError(f"snapshot cannot be restored: {error}") from error
 
 
-def split_records(pieces: Iterable[bytes]) -> Iterator[list[bytes]]:
+def split_records(chunks: Iterable[bytes]) -> Iterator[list[bytes]]:
     """Yields the header alone, and then groups of records, each a type byte and a value.
 
     A type byte is also a msgpack number, so a snapshot is a sequence of values that one pass can split.
@@ -94,22 +94,22 @@ def split_records(pieces: Iterable[bytes]) -> Iterator[list[bytes]]:
     """
     unpacker = msgpack.Unpacker(max_buffer_size=0)
     skip, tell = unpacker.skip, unpacker.tell
-    begun: list[bytes] = []  # the parts of the next record that were in earlier pieces
-    offset = record_offset = 0  # where the piece and the next record begin in the snapshot
-    pieces = iter(pieces)
-    for piece in pieces:
-        unpacker.feed(piece)
+    begun: list[bytes] = []  # the parts of the next record that were in earlier chunks
+    offset = record_offset = 0  # where the chunk and the next record begin in the snapshot
+    chunks = iter(chunks)
+    for chunk in chunks:
+        unpacker.feed(chunk)
         start, records = 0, list[bytes]()
         try:
-            while start < len(piece):
+            while start < len(chunk):
                 is_header = not record_offset
                 if not is_header and not begun:
-                    if piece[start] > _TYPE_MAX:
-                        raise FsmError(f"Unrecognized msg type {piece[start]}")
+                    if chunk[start] > _TYPE_MAX:
+                        raise FsmError(f"Unrecognized msg type {chunk[start]}")
                     skip()
                 skip()
                 record_offset = tell()
-                record, start = piece[start : record_offset - offset], record_offset - offset
+                record, start = chunk[start : record_offset - offset], record_offset - offset
                 if begun:
                     record, begun = b"".join((*begun, record)), []
                 records.append(record)
@@ -117,18 +117,18 @@ def split_records(pieces: Iterable[bytes]) -> Iterator[list[bytes]]:
                     yield records
                     records = []
         except msgpack.OutOfData:
-            begun.append(piece[start:])
+            begun.append(chunk[start:])
         except msgpack.StackError:
             if not record_offset:
                 raise WireError("the header is nested too deeply") from None
             yield records
-            rest = cut_deep_values(b"".join((*begun, piece[start:], *pieces)))
+            rest = cut_deep_values(b"".join((*begun, chunk[start:], *chunks)))
             yield from islice(split_records((encode(Header()), rest)), 1, None)
             return
         except (ValueError, TypeError, OverflowError, RecursionError) as error:
             raise WireError(f"malformed msgpack: {str(error)[:160]}") from error
         yield records
-        offset += len(piece)
+        offset += len(chunk)
     if begun or not record_offset:
         raise FsmError("snapshot is truncated")
 

@@ -1,6 +1,6 @@
 """Sessions and the locks they hold (`agent/consul/state/session.go`).
 
-The lock delay after an invalidation is each server's own memory, not replicated state: it is told
+The lock delay after an invalidation is each server's own memory, not replicated state: it is reported
 to `Store.on_lock_delay`, and the leader's KV endpoint asks for it.
 """
 

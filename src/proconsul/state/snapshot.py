@@ -3,7 +3,7 @@
 A header `{LastIndex}` is followed by records: a type byte and a msgpack value. They show the state of one
 moment, but are encoded only when they are needed. There may be many nodes, keys and tombstones, so their old
 rows are kept as they change (`frozen`, `sorted_rows`). Of the other tables, the references to all rows are
-copied at once.
+copied immediately.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType
 from proconsul.state import config_entries, table
 from proconsul.state.chunking import Chunker
-from proconsul.state.frozen import ReadSnapshot
+from proconsul.state.read_snapshots import ReadSnapshot
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import NodeRows, Tables
 
@@ -45,21 +45,21 @@ class Header(GoStruct, frozen=True, gc=False):
 
 
 def dump(tables: Tables, indexes: dict[str, int], chunker: Chunker) -> Iterator[bytes]:
-    """The snapshot in pieces of about 64 KiB; later writes do not show in it."""
+    """The snapshot in chunks of about 64 KiB; later writes do not show in it."""
     records = _records(tables, indexes, chunker)
-    return _pieces(encode(Header(max(tables.index.values(), default=0))), records)
+    return _chunks(encode(Header(max(tables.index.values(), default=0))), records)
 
 
-def _pieces(header: bytes, records: list[Iterator[tuple[MessageType, bytes]]]) -> Iterator[bytes]:
-    piece = bytearray(header)
+def _chunks(header: bytes, records: list[Iterator[tuple[MessageType, bytes]]]) -> Iterator[bytes]:
+    chunk = bytearray(header)
     for group in records:
         for type_, body in group:
-            piece.append(type_)
-            piece += body
-            if len(piece) >= _CHUNK_BYTES:
-                yield bytes(piece)
-                piece.clear()
-    yield bytes(piece)
+            chunk.append(type_)
+            chunk += body
+            if len(chunk) >= _CHUNK_BYTES:
+                yield bytes(chunk)
+                chunk.clear()
+    yield bytes(chunk)
 
 
 def _records(
@@ -73,7 +73,7 @@ def _records(
     index = (IndexEntry(*item) for item in sorted(indexes.items()))
     chunks = chunker.dump()
     return [
-        _registrations(t.node_keys.part(), t.node_views.moment()),
+        _registrations(t.node_keys.part(), t.node_snapshots.take()),
         (
             (MessageType.COORDINATE_BATCH_UPDATE, encode([row]))
             for row in [row for of_node in t.coordinates.values() for row in of_node.values()]
@@ -103,15 +103,15 @@ def _tombstones(indexes: SortedRows[int]) -> Iterator[tuple[MessageType, bytes]]
 
 
 def _registrations(
-    keys: Iterable[str], moment: ReadSnapshot[NodeRows]
+    keys: Iterable[str], snapshot: ReadSnapshot[NodeRows]
 ) -> Iterator[tuple[MessageType, bytes]]:
-    for node, own_services, own_checks, _ in filter(None, map(moment.get, keys)):
-        # They are copied before the first record, since the moment's rows are only valid until then.
+    for node, own_services, own_checks, _ in filter(None, map(snapshot.get, keys)):
+        # They are copied before the first record, since the read snapshot's rows are only valid until then.
         services, checks = own_services.copy(), own_checks.copy()
         request = _node_request(node)
         yield MessageType.REGISTER, encode(request)
-        texts = chain(*(node.meta or {}).items(), *(node.tagged_addresses or {}).items())
-        if sum(map(len, texts)) > _REPEATED_BYTES_MAX:
+        strings = chain(*(node.meta or {}).items(), *(node.tagged_addresses or {}).items())
+        if sum(map(len, strings)) > _REPEATED_BYTES_MAX:
             request = replace(request, node_meta=None, tagged_addresses=None, skip_node_update=True)
         for _, service in sorted(services.items(), key=itemgetter(0)):
             yield MessageType.REGISTER, encode(replace(request, service=service))

@@ -3,7 +3,7 @@
 The rows are kept in chunks, which are found by their largest keys: a B-tree with two levels.
 
 A `part` of the table shares its chunks, and a shared chunk is copied before it changes (copy on write). So
-a reader gets the rows of one moment at once, and may read them in steps while the table changes.
+a reader gets a read snapshot cheaply, and may read them in steps while the table changes.
 """
 
 from __future__ import annotations
@@ -228,7 +228,7 @@ class SortedRows(Generic[V]):
         self._replace(place, place + 1, self._with_newest(halves))
 
     def _with_newest(self, chunks: list[_Chunk[V]]) -> list[_Chunk[V]]:
-        """Finds the highest indexes now, so that no reader has to do that for the whole table at once."""
+        """Finds the highest indexes now, so that no reader has to do that for the whole table."""
         for chunk in chunks:
             chunk.newest = max(map(self._index_of, chunk.rows.values()))
         return chunks

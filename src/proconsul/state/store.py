@@ -1,7 +1,7 @@
 """The state that a server answers from: one object, read everywhere, written by the FSM alone.
 
-Reads are grouped by subject (`store.catalog`, `store.kv`, ...); each returns an `QueryResult`: index,
-value and watch. Everything runs on one thread, so an answer is consistent in itself.
+Reads are grouped by subsystem (`store.catalog`, `store.kv`, ...); each returns a `QueryResult`: index,
+value and watch. Everything runs on one thread, so a result is consistent in itself.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from proconsul.domain.operator import AutopilotConfig, AutopilotSetConfigRequest
 from proconsul.domain.txn import TxnOp
 from proconsul.state import txn
 from proconsul.state.acl_queries import AclQueries
-from proconsul.state.catalog_queries import CatalogQueries
+from proconsul.state.catalog.queries import CatalogQueries
 from proconsul.state.config_entries import ConfigEntryQueries
 from proconsul.state.connect import ConnectQueries
 from proconsul.state.coordinates import CoordinateQueries
@@ -42,7 +42,7 @@ class Store:
         self._tables = Tables()
         self._watches = WatchRegistry()
         self.on_lock_delay: Callable[[Collection[str], int], None] | None = None
-        """Told of keys that lost their lock with a session, and for how many ns to wait."""
+        """Called with keys that lost their lock with a session, and for how many ns to wait."""
         tables, watches = self._current, self._watches
         self.catalog = CatalogQueries(tables, watches)
         self.kv = KvQueries(tables, watches)

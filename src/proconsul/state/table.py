@@ -52,7 +52,7 @@ class Table(Struct, Generic[Row], frozen=True):
     noun: str
     """What errors call a row."""
     index: str
-    """Its name in the table of indexes, and the question that its readers watch."""
+    """Its name in the table of indexes, and the key that its readers watch."""
     key: Callable[[Row], str]
     name: Callable[[Row], str] = lambda _: ""
     """Another key, which no other row may have; "" for a row without one."""

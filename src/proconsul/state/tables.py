@@ -19,7 +19,7 @@ from proconsul.domain.gateways import GatewayService
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.operator import AutopilotConfig
 from proconsul.domain.session import Session
-from proconsul.state.frozen import Views
+from proconsul.state.read_snapshots import ReadSnapshots
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.util.gocase import go_lower
 
@@ -97,8 +97,8 @@ class Tables:
         "node_ids",
         "node_keys",
         "node_sessions",
+        "node_snapshots",
         "node_spellings",
-        "node_views",
         "nodes",
         "rows",
         "service_addresses",
@@ -136,9 +136,11 @@ class Tables:
         """The keys of `nodes` in order."""
         self.instances: dict[str, Instances] = {}
         """By node: services with node and checks, kept from the first query until any of it changes."""
-        # The views refer to these tables and not to `self`: the cycle would keep a replaced state alive.
+        # The snapshots refer to these tables and not to `self`: the cycle would keep a replaced state alive.
         of_nodes = (self.nodes, self.services, self.checks, self.instances)
-        self.node_views: Views[NodeRows] = Views(partial(_rows_of_node, *of_nodes), _copy_rows)
+        self.node_snapshots: ReadSnapshots[NodeRows] = ReadSnapshots(
+            partial(_rows_of_node, *of_nodes), _copy_rows
+        )
         self.coordinates: dict[str, dict[str, NodeCoordinate]] = {}
         """By node, in lower case, and segment."""
         self.kvs: SortedRows[DirEntry] = SortedRows(index_of=attrgetter("modify_index"))
@@ -171,7 +173,7 @@ class Tables:
 
     def node_changes(self, key: str) -> None:
         """Must be called before a node, or a service or check on it, is inserted, replaced or removed."""
-        self.node_views.keep(key)
+        self.node_snapshots.keep(key)
         self.instances.pop(key, None)
 
     def service(self, node: str, service_id: str) -> NodeService | None:

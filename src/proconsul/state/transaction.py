@@ -105,7 +105,7 @@ class Transaction:
             self.put(self.t.index, name, index)
 
     def touch(self, *keys: Hashable) -> None:
-        """Names questions whose answers this command changes."""
+        """Names the keys of the watches that this command fires."""
         self.touched.update(keys)
 
     def raise_local(self, *keys: Hashable) -> None:

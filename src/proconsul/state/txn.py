@@ -35,17 +35,17 @@ from proconsul.util.gocase import go_lower
 
 
 def missing_node(name: str) -> str:
-    """What a `get` answers if there is no such node."""
+    """Returns the error of a `get` if there is no such node."""
     return f'node "{name}" doesn\'t exist'
 
 
 def missing_service(node: str, service_id: str) -> str:
-    """What a `get` answers if the node has no such service."""
+    """Returns the error of a `get` if the node has no such service."""
     return f'service "{service_id}" on node "{node}" doesn\'t exist'
 
 
 def missing_check(check: HealthCheck) -> str:
-    """What a `get` answers if the node has no such check."""
+    """Returns the error of a `get` if the node has no such check."""
     return f'check "{check.check_id}" on node "{check.node}" doesn\'t exist'
 
 

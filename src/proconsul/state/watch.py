@@ -1,8 +1,8 @@
-"""Wakes those who wait for an answer to change, after the commits that concern it.
+"""Wakes those who wait for a result to change, after the commits that concern it.
 
-A question is named by a hashable key, such as the name of a table or the result of `kv_key`. A transaction
-collects the keys that it touches. After its commit, every callback that is registered for one of them is
-called once. This happens in steps, because thousands may wait for the same key.
+A dependency of a query is named by a hashable key, such as the name of a table or the result of `kv_key`. A
+transaction collects the keys that it touches. After its commit, every callback that is registered for one of
+them is called once. This happens in steps, because thousands may wait for the same key.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _KEYS_PER_STEP = 256
 """How many keys are looked up among the watches in one step."""
 _CHANGES_KEPT = 4096
 """How many keys of each kind keep the version of their last change. This is more than the number that change
-while one answer is computed."""
+while one result is computed."""
 LOCAL_INDEXES_MAX = 16_384
 """With more local indexes, one common index replaces them all."""
 _LOCAL = "proconsul."
@@ -67,14 +67,14 @@ class WatchRegistry:
         self._kv_changed: dict[Any, int] = {}
         """The same for the results of `kv_key`, in the order of versions."""
         self._known_since = 0
-        """Changes up to this version are forgotten, so all older answers count as outdated."""
+        """Changes up to this version are forgotten, so all older results count as outdated."""
         self._kv_known_since = 0
-        """Changes of KV keys up to this version are forgotten. That does not outdate other answers."""
+        """Changes of KV keys up to this version are forgotten. That does not outdate other results."""
         self._local_indexes: dict[Hashable, int] = {}
         self._local_floor = 0
         """The local index of all keys that are not in `_local_indexes`."""
         self.run: Callable[[Steps[None]], object] = run_to_completion
-        """Runs what wakes the callbacks: at once, or in slices where there is an event loop."""
+        """Runs what wakes the callbacks: synchronously, or on the scheduler where there is an event loop."""
         self.version = 0
         """Counts commits, so that those between the taking of a watch and its `add` are noticed."""
         self.generation = 0
@@ -243,7 +243,7 @@ class WatchRegistry:
 
 
 class Watch:
-    """What an answer depends on. Costs nothing until `add` is called."""
+    """What a result depends on. Costs nothing until `add` is called."""
 
     __slots__ = ("_index_now", "_keys", "_registrations", "_registry", "_version", "generation")
 
@@ -253,7 +253,7 @@ class Watch:
         keys: tuple[Hashable, ...],
         index_now: Callable[[], int] | None = None,
     ) -> None:
-        """`index_now()` returns the index that the answer would have now.
+        """`index_now()` returns the index that the result would have now.
 
         It promises that the value stays the same as long as this index does, and nothing touches `keys`.
         """
@@ -262,13 +262,13 @@ class Watch:
         self._index_now = index_now
         self._version = registry.version
         self.generation = registry.generation
-        """Which state the answer is of; another one after a restore."""
+        """Which state the result is of; another one after a restore."""
         self._registrations: dict[Callback, _Registration] = {}
 
     def is_current(self, index: int | None) -> bool:
         """Whether the query would give the same value with the same `index` now.
 
-        Most indexes also move with rows that the answer does not show, so both are compared. Without an
+        Most indexes also move with rows that the result does not show, so both are compared. Without an
         index or `index_now`, any commit ends this.
         """
         version = self._registry.version
@@ -281,9 +281,9 @@ class Watch:
         return True
 
     def add(self, callback: Callback) -> None:
-        """Call `callback` once, after the next commit that concerns the answer.
+        """Call `callback` once, after the next commit that concerns the result.
 
-        If that commit came while the answer was computed, `callback` is called before `add` returns.
+        If that commit came while the result was computed, `callback` is called before `add` returns.
         """
         registry = self._registry
         if registry.version != self._version and registry.has_changed(self._keys, self._version):

@@ -30,13 +30,13 @@ from proconsul.federation.anti_entropy import (
 )
 from proconsul.federation.locator import GatewayLocator
 from proconsul.federation.replication import diff, federation_state_replicator
-from proconsul.federation.replicator import Pace, Replicator
+from proconsul.federation.replicator import RateLimits, Replicator
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 
 LOCAL = ("10.2.0.1", 8443)
-QUICK = Pace(rounds_per_s=1000.0, applies_per_s=1000.0)
+QUICK = RateLimits(rounds_per_s=1000.0, applies_per_s=1000.0)
 
 
 @dataclass
@@ -247,7 +247,7 @@ def test_failures_count_and_reach_the_locator() -> None:
         ("ACL not found", "ACL not found (the primary does not know acl.tokens.replication)"),
         (
             "Permission denied",
-            "Permission denied (acl.tokens.replication is not set, or lacks a right in the primary)",
+            "Permission denied (acl.tokens.replication is not set, or lacks a permission in the primary)",
         ),
         ("No path to datacenter", "No path to datacenter"),
     ],

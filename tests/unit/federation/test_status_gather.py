@@ -520,7 +520,7 @@ def test_denied_by_acl(authority: TestAuthority) -> None:
         (True, "No cluster leader", "", "", ""),
     ],
 )
-def test_rights_of_a_secondary_in_the_primary(
+def test_permissions_of_a_secondary_in_the_primary(
     authority: TestAuthority, has_token: bool, reads: str, publishes: str, reason: str, remedy: str
 ) -> None:
     async def main() -> None:

@@ -100,7 +100,7 @@ def test_a_leader_that_ends_hands_over_first(tmp_path: Path, how: str) -> None:
     _in_three(tmp_path, test)
 
 
-def test_a_leader_hands_over_no_more_than_its_duties(tmp_path: Path) -> None:
+def test_a_leader_hands_over_no_more_than_its_routines(tmp_path: Path) -> None:
     """What is asked of the old leader meanwhile is passed on to the new one."""
 
     async def test(leader: Server, others: list[Server]) -> None:

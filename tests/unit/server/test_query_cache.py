@@ -92,7 +92,7 @@ def test_a_commit_ends_what_was_shared() -> None:
     asyncio.run(run())
 
 
-def test_who_asks_while_an_evaluation_is_under_way_waits_for_it() -> None:
+def test_who_asks_while_an_evaluation_is_in_flight_waits_for_it() -> None:
     async def run() -> None:
         world = World(steps=10)
         answers = await asyncio.gather(*(world.ask() for _ in range(100)))

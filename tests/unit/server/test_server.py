@@ -265,7 +265,7 @@ def test_three_servers_elect_forward_and_lose_their_leader(tmp_path: Path) -> No
             await follower.call(methods.KVS_APPLY, _put("a"))
             answer = await follower.call(methods.KVS_GET, _get("a"))
             assert answer.entries is not None
-            # None where the answer would have to wait, which is so now and then on a busy machine
+            # None where the response would have to wait, which is so now and then on a busy machine
             reading = partial(follower.try_call, methods.KVS_GET, _get("a", allow_stale=True))
             await until(lambda: reading() is not None)
             stale = await follower.call(methods.KVS_GET, _get("a", allow_stale=True))

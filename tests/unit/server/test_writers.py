@@ -15,7 +15,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Method
 from proconsul.runtime.clients import client
-from proconsul.server.in_flight import WritesUnderWay
+from proconsul.server.in_flight import WritesInFlight
 from proconsul.server.server import Server
 from proconsul.server.writers import LONG_WRITES_MAX, WRITES_MAX, Writers
 from proconsul.telemetry.metrics import Metrics
@@ -74,9 +74,9 @@ def test_a_write_that_is_cancelled_in_the_log_is_awaited_by_the_next_one() -> No
             await asyncio.sleep(0)
             write.cancel()
             await asyncio.wait([write])
-            assert server.context._under_way.is_in_doubt(("client", "greedy"))
+            assert server.context._in_flight.is_in_doubt(("client", "greedy"))
             await server.call(methods.CATALOG_DEREGISTER, request)
-            assert not server.context._under_way.is_in_doubt(("client", "greedy"))
+            assert not server.context._in_flight.is_in_doubt(("client", "greedy"))
 
     asyncio.run(main())
 
@@ -92,7 +92,7 @@ def test_a_client_that_abandons_a_write_waits_until_it_is_applied() -> None:
         async def write(name: str, _call: Call) -> str:
             return name
 
-        writers = Writers(WritesUnderWay(barrier))
+        writers = Writers(WritesInFlight(barrier))
         handler = writers.with_limit(write)
         client.set("greedy")
         writers.abandoned()

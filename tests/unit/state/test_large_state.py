@@ -68,7 +68,7 @@ def test_a_list_for_a_token_with_hundreds_of_rules_takes_many_steps_and_shows_on
     assert sum(1 for _ in fsm.store.kv.entries("k", scopes)) > len(scopes) // 10
 
 
-def test_a_config_entry_is_soon_judged_where_thousands_of_services_are_behind_it() -> None:
+def test_a_config_entry_is_soon_evaluated_where_thousands_of_services_are_behind_it() -> None:
     """Every server applies it at once. Each service took 25 microseconds."""
     fsm, index = Fsm(), 0
 
@@ -90,7 +90,7 @@ def test_a_config_entry_is_soon_judged_where_thousands_of_services_are_behind_it
     assert_brief(lambda: write(router), 0.15)
 
 
-def test_a_config_entry_is_soon_judged_where_a_long_row_of_redirects_is_behind_it() -> None:
+def test_a_config_entry_is_soon_evaluated_where_a_long_row_of_redirects_is_behind_it() -> None:
     fsm = Fsm()
     for number in range(10_000):  # straight into the table: each write would follow the whole row
         onward = ServiceResolverRedirect(f"s{number + 1}")

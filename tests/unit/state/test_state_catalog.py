@@ -16,7 +16,7 @@ from proconsul.domain.catalog import (
     ServiceAddress,
 )
 from proconsul.domain.messages import MessageType, encode_command
-from proconsul.state import catalog_results
+from proconsul.state.catalog import results as catalog_results
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
 from proconsul.state.watch import QueryResult

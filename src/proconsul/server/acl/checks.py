@@ -1,7 +1,7 @@
 """Checks that the endpoints for tokens, policies and roles share.
 
 What callers write is checked before it becomes a command. These functions raise `RequestError` with
-Consul's text (agent/consul/acl_endpoint.go).
+Consul's message (agent/consul/acl_endpoint.go).
 """
 
 from __future__ import annotations
@@ -97,11 +97,11 @@ def identified(rows: AclQueries, table: Table[Named], row: Named) -> Named:
     return row
 
 
-# --- rights
+# --- permissions
 
 
 def rows_of_token(ids: list[str] | None, rows: Mapping[str, T | None]) -> list[T] | None:
-    """The rows with these ids, each once, for agents that judge a token. None stands for an invalid row.
+    """The rows with these ids, each once, for agents that resolve a token. None stands for an invalid row.
 
     Raises `PermissionDeniedError` if one of the ids does not belong to the token, that is, to `rows`.
     """

@@ -1,4 +1,4 @@
-"""ACLs as a subject of the server: all of `ACL.*`, and what the leader does for them."""
+"""ACLs as a subsystem of the server: all of `ACL.*`, and what the leader does for them."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def endpoints(system: AclSystem) -> list[Endpoint]:
 
 
 def access_control(context: ServerContext, resolver: TokenResolver) -> Subsystem:
-    """All of `ACL`, the rows that every ACL system has, and the duties of the leader."""
+    """All of `ACL`, the rows that every ACL system has, and the leader routines."""
     system = AclSystem(context, resolver)
     return Subsystem(
         endpoints(system),

@@ -25,14 +25,14 @@ def sees_service(authorizer: Authorizer, service: str) -> bool:
 
 
 def sees_check(authorizer: Authorizer, check: c.HealthCheck) -> bool:
-    """Whether a check is visible, which takes the right to read its node and its service."""
+    """Whether a check is visible, which takes permission to read its node and its service."""
     return authorizer.node_read(check.node) and sees_service(authorizer, check.service_name)
 
 
 def readable_services(authorizer: Authorizer) -> Callable[[str], bool]:
     """Says of a service whether its instances may be visible.
 
-    Without the right to read any node, none are.
+    Without permission to read any node, none are.
     """
     if not authorizer.node_read_any():
         return lambda _service: False

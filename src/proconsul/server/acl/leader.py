@@ -174,8 +174,8 @@ def upgraded(token: t.ACLToken, accessor: str) -> t.ACLToken:
     policies = token.policies
     if token.secret_id == ANONYMOUS_SECRET:
         accessor = t.TOKEN_ANONYMOUS_ID
-    has_rights = policies or token.service_identities or token.node_identities or token.roles
-    if token.type == t.TYPE_MANAGEMENT and not has_rights:
+    has_permissions = policies or token.service_identities or token.node_identities or token.roles
+    if token.type == t.TYPE_MANAGEMENT and not has_permissions:
         policies = [t.ACLLink(t.POLICY_MANAGEMENT_ID)]
     return replace(token, accessor_id=accessor, policies=policies).hashed()
 

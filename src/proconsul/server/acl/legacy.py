@@ -130,7 +130,7 @@ class Legacy:
     async def replication_status(
         self, _request: DCSpecificRequest, _call: Call
     ) -> r.ACLReplicationStatus:
-        """Needs no rights, since health checks ask it."""
+        """Needs no permissions, since health checks ask it."""
         replication = self._system.replication
         return r.ACLReplicationStatus() if replication is None else replication.status()
 

@@ -60,7 +60,7 @@ class Policies:
     async def resolve(
         self, request: r.ACLPolicyBatchGetRequest, _call: Call
     ) -> r.ACLPolicyBatchResponse:
-        """For agents that judge a token: those of its policies that they do not know yet."""
+        """For agents that resolve a token: those of its policies that they do not know yet."""
         token, roles, valid = await self._system.resolver.rows_of(request.token)
         rows: dict[str, t.ACLPolicy | None] = dict.fromkeys(linked_policies(token, roles))
         rows.update((policy.id, policy) for policy in valid)

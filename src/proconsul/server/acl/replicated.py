@@ -26,11 +26,11 @@ from proconsul.util.errors import ProconsulError
 from proconsul.wire.gotime import decode_time
 
 READ_IDS_MAX = 4096
-"""How many rows are requested at once. A request is encoded in one call, and its size is limited."""
+"""How many rows are requested in one call. A request is encoded in one call, and its size is limited."""
 
 
 class ReplicationError(ProconsulError):
-    """A round failed; the text says what of it."""
+    """A round failed; the message says what of it."""
 
 
 class Kind(Protocol):
@@ -88,21 +88,21 @@ class Policies:
     async def listed(
         self, min_index: int, secret: str
     ) -> tuple[int, Sequence[t.ACLPolicyListStub]]:
-        answer = await self._context.primary.read(
+        response = await self._context.primary.read(
             methods.ACL_POLICY_LIST, r.ACLPolicyListRequest(token=secret, min_query_index=min_index)
         )
-        return answer.index, answer.policies or ()
+        return response.index, response.policies or ()
 
     async def whole(
         self, ids: list[str], _listed: Sequence[Any], secret: str
     ) -> Sequence[t.ACLPolicy]:
         policies: list[t.ACLPolicy] = []
-        for some in _portions(ids):
-            answer = await self._context.primary.read(
+        for some in _id_batches(ids):
+            response = await self._context.primary.read(
                 methods.ACL_POLICY_BATCH_READ,
                 r.ACLPolicyBatchGetRequest(token=secret, policy_ids=some),
             )
-            policies += answer.policies or ()
+            policies += response.policies or ()
         return policies
 
     async def mine(self) -> list[Any]:
@@ -136,10 +136,10 @@ class Roles:
         self._context, self._rows = context, context.store.acl
 
     async def listed(self, min_index: int, secret: str) -> tuple[int, Sequence[t.ACLRole]]:
-        answer = await self._context.primary.read(
+        response = await self._context.primary.read(
             methods.ACL_ROLE_LIST, r.ACLRoleListRequest(token=secret, min_query_index=min_index)
         )
-        return answer.index, answer.roles or ()
+        return response.index, response.roles or ()
 
     async def whole(
         self, ids: list[str], listed: Sequence[t.ACLRole], _secret: str
@@ -183,26 +183,26 @@ class Tokens:
         self._context, self._rows = context, context.store.acl
 
     async def listed(self, min_index: int, secret: str) -> tuple[int, Sequence[t.ACLTokenListStub]]:
-        answer = await self._context.primary.read(
+        response = await self._context.primary.read(
             methods.ACL_TOKEN_LIST,
             r.ACLTokenListRequest(token=secret, include_global=True, min_query_index=min_index),
         )
-        return answer.index, answer.tokens or ()
+        return response.index, response.tokens or ()
 
     async def whole(
         self, ids: list[str], _listed: Sequence[Any], secret: str
     ) -> Sequence[t.ACLToken]:
         tokens: list[t.ACLToken] = []
-        for some in _portions(ids):
+        for some in _id_batches(ids):
             tokens += await self._unredacted(some, secret)
         return tokens
 
     async def _unredacted(self, ids: list[str], secret: str) -> list[t.ACLToken]:
-        answer = await self._context.primary.read(
+        response = await self._context.primary.read(
             methods.ACL_TOKEN_BATCH_READ, r.ACLTokenBatchGetRequest(token=secret, accessor_ids=ids)
         )
-        tokens: list[t.ACLToken] = answer.tokens or []
-        if answer.redacted or any(token.secret_id == t.REDACTED for token in tokens):
+        tokens: list[t.ACLToken] = response.tokens or []
+        if response.redacted or any(token.secret_id == t.REDACTED for token in tokens):
             raise ReplicationError(
                 "failed to retrieve unredacted tokens - replication token in use does not grant "
                 f"acl:write: {PERMISSION_DENIED}"
@@ -242,7 +242,7 @@ def _ids(links: list[t.ACLLink] | None) -> list[str]:
     return [link.id for link in links or ()]
 
 
-def _portions(ids: list[str]) -> Iterator[list[str]]:
+def _id_batches(ids: list[str]) -> Iterator[list[str]]:
     return (ids[start : start + READ_IDS_MAX] for start in range(0, len(ids), READ_IDS_MAX))
 
 

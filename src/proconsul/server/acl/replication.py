@@ -19,7 +19,7 @@ from proconsul.domain.acl.requests import ACLReplicationStatus
 from proconsul.domain.base import encode
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation import ZERO_TIME, raw_time
-from proconsul.federation.replicator import Pace, Progress, Replicator
+from proconsul.federation.replicator import Progress, RateLimits, Replicator
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.replicated import Kind, Policies, ReplicationError, Roles, Tokens
 from proconsul.server.context import ServerContext
@@ -32,7 +32,7 @@ S = TypeVar("S")
 BATCH_DELETES_MAX = 4096
 BATCH_BYTES = 64 * 1024
 """A batch ends once it has this many bytes, because a command is encoded and decoded in one call."""
-PACE = Pace(applies_per_s=100.0, applies_burst=10)
+RATE_LIMITS = RateLimits(applies_per_s=100.0, applies_burst=10)
 
 
 class Difference(NamedTuple):
@@ -149,7 +149,10 @@ class AclReplication:
     """
 
     def __init__(
-        self, context: ServerContext, wall: Callable[[], float] = time.time, pace: Pace = PACE
+        self,
+        context: ServerContext,
+        wall: Callable[[], float] = time.time,
+        limits: RateLimits = RATE_LIMITS,
     ) -> None:
         self._primary_datacenter = context.config.identity.primary_datacenter
         self._with_tokens = context.config.acl.token_replication
@@ -163,7 +166,7 @@ class AclReplication:
                 context.primary.source(),
                 context.metrics,
                 wall,
-                pace,
+                limits,
                 f"consul.leader.replication.acl.{kind.noun}",
             )
             for kind in kinds
@@ -182,11 +185,11 @@ class AclReplication:
             replicated_index=of["policy"].committed_index,
             replicated_role_index=of["role"].committed_index,
             replicated_token_index=tokens.committed_index if tokens else 0,
-            raw_last_success=_moment(max(status.last_success for status in of.values())),
-            raw_last_error=_moment(max(status.last_failure for status in of.values())),
+            raw_last_success=_rounded_time(max(status.last_success for status in of.values())),
+            raw_last_error=_rounded_time(max(status.last_failure for status in of.values())),
         )
 
 
-def _moment(seconds: float) -> Raw:
+def _rounded_time(seconds: float) -> Raw:
     """Rounded to the second; never is Go's zero time."""
     return ZERO_TIME if not seconds else raw_time(round(seconds) * 1_000_000_000)

@@ -70,7 +70,7 @@ class Roles:
     async def resolve(
         self, request: r.ACLRoleBatchGetRequest, _call: Call
     ) -> r.ACLRoleBatchResponse:
-        """For agents that judge a token: those of its roles that they do not know yet."""
+        """For agents that resolve a token: those of its roles that they do not know yet."""
         token, valid = await self._system.resolver.roles_of(request.token)
         rows: dict[str, t.ACLRole | None] = {
             **{link.id: None for link in token.roles or ()},

@@ -1,4 +1,4 @@
-"""What the endpoints, the replication and the leader's duties for ACLs share on one server.
+"""What the endpoints, the replication and the leader routines for ACLs share on one server.
 
 Which datacenter answers depends on the request (agent/consul/acl_endpoint.go). Policies, roles and global
 tokens are written in the primary. Local tokens are written where they are used, which needs token
@@ -90,7 +90,7 @@ class AclSystem:
         return replace(request, **{"datacenter": self.primary_datacenter})
 
     async def ask_primary(self, method: Method[Request, ResponseT], request: Request) -> ResponseT:
-        """The primary's answer to a request that turned out to be its business."""
+        """The primary's response to a request that turned out to be its business."""
         return await self.context.call_datacenter(
             method, self.primary_datacenter, self.moved(request)
         )
@@ -123,7 +123,7 @@ class AclSystem:
     async def write(self, type_: MessageType, command: GoStruct, noun: str, row_id: str) -> Any:
         """Commit a change of one `token` (given by its secret), `policy` or `role`.
 
-        Whatever the outcome is, no request is judged by the former row afterwards.
+        Whatever the outcome is, no request is authorized by the former row afterwards.
         """
         try:
             return await self.context.apply(type_, command)

@@ -118,7 +118,7 @@ class CertificateAuthority:
     async def update_configuration(self, given: ca.CAConfiguration) -> None:
         """Applies new settings, which may require a new root (`ConnectCA.ConfigurationSet`).
 
-        Raises `ProconsulError` with Consul's text. Then nothing has changed.
+        Raises `ProconsulError` with Consul's message. Then nothing has changed.
         """
         async with self.changing:
             old = self.config

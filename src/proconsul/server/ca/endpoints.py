@@ -1,6 +1,6 @@
 """`ConnectCA` and `AutoEncrypt` (agent/consul/connect_ca_endpoint.go, auto_encrypt_endpoint.go).
 
-This module checks rights. The CA itself is in `authority`, and leaf certificates are in `signing`.
+This module checks permissions. The CA itself is in `authority`, and leaf certificates are in `signing`.
 """
 
 from __future__ import annotations
@@ -83,14 +83,14 @@ class ConnectCa:
 
     async def sign(self, request: ca.CASignRequest, call: Call) -> ca.IssuedCert:
         self._enabled()
-        rights = call.authorizer
-        if not rights.writes_anything():  # before the work of reading the request
+        authorizer = call.authorizer
+        if not authorizer.writes_anything():  # before the work of reading the request
             raise PermissionDeniedError
         identity = await self._signer.identify(request.csr)
         if isinstance(identity, ServiceId):
-            allowed = rights.service_write(identity.service)
+            allowed = authorizer.service_write(identity.service)
         else:
-            allowed = rights.node_write(identity.agent)
+            allowed = authorizer.node_write(identity.agent)
         if not allowed:
             raise PermissionDeniedError
         return await self._signer.sign(request.csr, identity)

@@ -1,7 +1,7 @@
 """Limits how many certificates a server signs (`connectSignRateLimiter` in agent/consul/server_connect.go).
 
-After a rotation of the root, all agents want new certificates at once, and signing is expensive. Agents that
-are refused try again after a random time.
+After a rotation of the root, all agents want new certificates at the same time, and signing is expensive.
+Agents that are refused try again after a random time.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ WAIT_S = 0.5
 
 
 class RateLimitedError(DomainError):
-    """Agents recognise this text, and keep their present certificate for a while."""
+    """Agents recognise this message, and keep their present certificate for a while."""
 
     def __init__(self) -> None:
         super().__init__(RATE_LIMITED)
@@ -31,7 +31,7 @@ class SigningLimits:
     def __init__(self) -> None:
         self._free_at = 0.0
         self._next = FairSemaphore(1)
-        """Held by the call that signs next, so that clients take turns."""
+        """Held by the call that signs next, so that clients are served fairly."""
         self._running = 0
         self._ended = asyncio.Event()
 
@@ -39,7 +39,7 @@ class SigningLimits:
     async def admitted(self, config: AuthorityConfig) -> AsyncIterator[None]:
         """Waits for permission to sign, at most `WAIT_S` seconds. Raises `RateLimitedError`."""
         if config.csr_per_second_max > 0:
-            await self._paced(config.csr_per_second_max)
+            await self._throttled(config.csr_per_second_max)
             yield
             return
         if config.csr_concurrent_max > 0:
@@ -52,7 +52,7 @@ class SigningLimits:
             ended, self._ended = self._ended, asyncio.Event()
             ended.set()
 
-    async def _paced(self, per_second: float) -> None:
+    async def _throttled(self, per_second: float) -> None:
         clock = asyncio.get_running_loop().time
         if self._free_at - clock() > WAIT_S:
             raise RateLimitedError

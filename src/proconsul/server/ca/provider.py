@@ -35,7 +35,7 @@ NOT_INITIALIZED = "provider not initialized"
 
 
 class CaError(DomainError):
-    """The CA cannot do what was asked. Texts that Consul has, too, are the same."""
+    """The CA cannot do what was asked. Messages that Consul has, too, are the same."""
 
 
 class Provider(Struct, frozen=True):

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from proconsul.domain import connect as ca
 from proconsul.domain.federation import raw_time
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.replicator import Pace, Progress, Replicator
+from proconsul.federation.replicator import Progress, RateLimits, Replicator
 from proconsul.rpc import methods
 from proconsul.server.ca.authority import CertificateAuthority
 from proconsul.server.ca.provider import CaError, Provider
@@ -26,7 +26,7 @@ from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.connect.ca")
 
-PACE = Pace(rounds_per_s=1.0, rounds_burst=10)
+RATE_LIMITS = RateLimits(rounds_per_s=1.0, rounds_burst=10)
 RENEWAL_LOOK_S = 3600.0
 RENEWAL_RETRY_S = 60.0
 
@@ -48,7 +48,7 @@ class SecondaryCa:
         self._primary = authority.context.config.identity.primary_datacenter
         self._seen: ca.IndexedCARoots | None = None
         source, metrics = self._context.primary.source(), self._context.metrics
-        self.replicator = Replicator("ca_root", self, source, metrics, time.time, PACE)
+        self.replicator = Replicator("ca_root", self, source, metrics, time.time, RATE_LIMITS)
 
     async def follow(self) -> None:
         """Follows the primary's roots, until cancelled."""
@@ -103,28 +103,30 @@ class SecondaryCa:
 
     # -- adopting --------------------------------------------------------------------------
 
-    async def adopt(self, answer: ca.IndexedCARoots) -> None:
+    async def adopt(self, response: ca.IndexedCARoots) -> None:
         """Adopts the primary's roots, and gets an intermediate signed if a new one is needed.
 
         If the primary refuses to sign, the roots are adopted all the same. Raises `ProconsulError`.
         """
         authority = self._authority
         async with authority.changing:
-            answer = self._seen or answer  # there may be a newer answer after waiting for the lock
-            active = _active(answer)
-            config = await self._config(answer.trust_domain.split(".")[0])
+            response = (
+                self._seen or response
+            )  # there may be a newer answer after waiting for the lock
+            active = _active(response)
+            config = await self._config(response.trust_domain.split(".")[0])
             provider = authority.provider(config)
             known = authority.context.store.connect.active_root().value
             if not self._needs_intermediate(provider, active, known):
-                await self._trust(answer, None, None)
+                await self._trust(response, None, None)
                 return
             signed, refused = await self._asked(provider, active.root_cert)
             if signed is None:
-                await self._trust(answer, active, known)
+                await self._trust(response, active, known)
                 raise CaError(
                     f"Primary datacenter refused to sign our intermediate CA certificate: {refused}"
                 )
-            await self._keep(provider, active, signed, answer)
+            await self._keep(provider, active, signed, response)
         self._authority.reconfigured.fire()
         log.info("received new intermediate certificate from primary datacenter")
 
@@ -180,7 +182,7 @@ class SecondaryCa:
         provider: Provider,
         root: ca.CARoot,
         signed: _Intermediate,
-        answer: ca.IndexedCARoots | None,
+        response: ca.IndexedCARoots | None,
     ) -> None:
         """Signs with this intermediate from now on."""
         before = provider.signing_pem.strip()
@@ -199,15 +201,15 @@ class SecondaryCa:
             signing_key_id=signed.key_id,
             active=True,
         )
-        rows = [*self._authority.rotated_out(but=root.id), *self._retired(answer), row]
+        rows = [*self._authority.rotated_out(but=root.id), *self._retired(response), row]
         await self._write(rows)
 
     async def _trust(
-        self, answer: ca.IndexedCARoots, active: ca.CARoot | None, known: ca.CARoot | None
+        self, response: ca.IndexedCARoots, active: ca.CARoot | None, known: ca.CARoot | None
     ) -> None:
         """Stores the roots that the primary trusts. `active`, if given, becomes the active one."""
         authority = self._authority
-        retired = self._retired(answer)
+        retired = self._retired(response)
         if active is None:
             if not retired:
                 return
@@ -221,11 +223,11 @@ class SecondaryCa:
             rows = [*authority.rotated_out(but=active.id), *retired, row]
         await self._write(rows)
 
-    def _retired(self, answer: ca.IndexedCARoots | None) -> list[ca.CARoot]:
+    def _retired(self, response: ca.IndexedCARoots | None) -> list[ca.CARoot]:
         """Returns inactive roots that the primary still trusts and this datacenter does not have yet."""
         connect, now = self._authority.context.store.connect, self._authority.context.unix_ns()
         known = {root.id for root in connect.roots().value}
-        roots = answer.roots or () if answer is not None else ()
+        roots = response.roots or () if response is not None else ()
         return [
             replace(root, raw_rotated_out_at=raw_time(now))
             for root in roots
@@ -241,9 +243,9 @@ class SecondaryCa:
         log.info("updated root certificates from primary datacenter")
 
 
-def _active(answer: ca.IndexedCARoots) -> ca.CARoot:
-    for root in answer.roots or ():
-        if root.active and root.id == answer.active_root_id:
+def _active(response: ca.IndexedCARoots) -> ca.CARoot:
+    for root in response.roots or ():
+        if root.active and root.id == response.active_root_id:
             return root
     raise CaError("primary datacenter does not have an active root CA for Connect")
 

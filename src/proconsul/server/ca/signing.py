@@ -37,7 +37,7 @@ class LeafSigner:
         self._datacenter, self._domain = identity.datacenter, identity.domain.rstrip(".").lower()
 
     async def identify(self, request_pem: str) -> ServiceId | AgentId:
-        """Returns the identity that a request asks for. Raises `ProconsulError` with Consul's texts."""
+        """Returns the identity that a request asks for. Raises `ProconsulError` with Consul's messages."""
         found, _ = await self._read(request_pem)
         return found
 

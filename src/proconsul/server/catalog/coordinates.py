@@ -59,10 +59,10 @@ class Coordinates:
         key = (go_lower(request.node), request.segment)
         if request.segment:
             self._check_segment(*key)
-        room = COORDINATE_BATCH * COORDINATE_BATCHES_MAX
+        capacity = COORDINATE_BATCH * COORDINATE_BATCHES_MAX
         if key[0] not in self._context.store.tables.nodes:
-            room //= 2  # invented nodes must not keep real ones out
-        if key in self._pending or len(self._pending) < room:
+            capacity //= 2  # invented nodes must not keep real ones out
+        if key in self._pending or len(self._pending) < capacity:
             self._pending[key] = co.NodeCoordinate(request.node, request.segment, request.coord)
         else:
             self._discarded += 1

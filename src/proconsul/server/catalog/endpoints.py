@@ -31,13 +31,13 @@ from proconsul.server.catalog.health import Health, wanted_tags
 from proconsul.server.catalog.internal import Internal
 from proconsul.server.catalog.near import near
 from proconsul.server.catalog.registration import prepared_registration
-from proconsul.server.catalog.write_permissions import vet_deregister, vet_register
+from proconsul.server.catalog.write_permissions import authorize_deregister, authorize_register
 from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import QueryCache
 from proconsul.server.reads import RequestError, Sharing, count_query, refuse, scan
 from proconsul.server.subsystem import Subsystem
-from proconsul.state.catalog_queries import CatalogQueries
-from proconsul.state.catalog_results import has_meta, tags_by_service
+from proconsul.state.catalog.queries import CatalogQueries
+from proconsul.state.catalog.results import has_meta, tags_by_service
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import (
     Steps,
@@ -63,11 +63,11 @@ class Catalog:
         if not request.address and not request.skip_node_update:
             raise RequestError("Must provide address if SkipNodeUpdate is not set")
         refuse(excess_in_node(request.as_node(), "NodeMeta"))
-        async with self._context.write_slot(_text_bytes(request)):
+        async with self._context.write_slot(_estimated_bytes(request)):
             request = prepared_registration(request)
             if not call.authorizer.is_unrestricted():
                 await self._context.settled(MessageType.REGISTER, request)
-            vet_register(request, call.authorizer, self._context.store.catalog)
+            authorize_register(request, call.authorizer, self._context.store.catalog)
             if request.service is not None:
                 refuse_surplus_gateway(request.node, request.service, self._context.store.catalog)
             await self._context.apply(MessageType.REGISTER, request)
@@ -77,7 +77,7 @@ class Catalog:
         refuse(excess_in_lookups((request.node, request.service_id, request.check_id)))
         if not call.authorizer.is_unrestricted():
             await self._context.settled(MessageType.DEREGISTER, request)
-        vet_deregister(request, call.authorizer, self._context.store.catalog)
+        authorize_deregister(request, call.authorizer, self._context.store.catalog)
         await self._context.apply(MessageType.DEREGISTER, request)
         return Empty()
 
@@ -230,9 +230,8 @@ class Catalog:
     def endpoints(self) -> list[Endpoint]:
         """All of `Catalog` except for gateways."""
         with_limit = self._context.writers.with_limit
-        register = with_limit(self.register)
         return [
-            Endpoint(methods.CATALOG_REGISTER, Cost.WRITE, register),
+            Endpoint(methods.CATALOG_REGISTER, Cost.WRITE, with_limit(self.register)),
             Endpoint(methods.CATALOG_DEREGISTER, Cost.WRITE, with_limit(self.deregister), _of_node),
             Endpoint(
                 methods.CATALOG_LIST_DATACENTERS,
@@ -249,7 +248,7 @@ class Catalog:
         ]
 
 
-def _text_bytes(request: c.RegisterRequest) -> int:
+def _estimated_bytes(request: c.RegisterRequest) -> int:
     """Estimates the size of a registration's command. Only its checks can make it large."""
     return sum(256 + len(check.output) + len(check.notes) for check in request.checks or ())
 
@@ -270,7 +269,8 @@ def check_node(name: str, node_id: str) -> None:
 
 
 def refuse_surplus_gateway(node: str, service: c.NodeService, stored: CatalogQueries) -> None:
-    """Raises `RequestError` if the service is a new mesh gateway and the datacenter has no room for it."""
+    """Raises `RequestError` if the service is a new mesh gateway and the datacenter has no capacity for
+    it."""
     if service.kind == c.MESH_GATEWAY and stored.count_of_kind(service.kind) >= MESH_GATEWAYS_MAX:
         known = stored.instance(node, service.id)
         if known is None or known.kind != service.kind:

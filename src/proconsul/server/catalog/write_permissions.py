@@ -1,8 +1,9 @@
 """What a token may change in the catalog (agent/consul/acl.go, `vetRegisterWithACL` and others).
 
-A write needs rights for its own rows *and* for all stored rows that it changes. These can differ, because an
-ID may belong to another service, check or node than the request says. Consul 1.8 checks only some of them.
-Without ACLs nothing is checked here, since some of these rules refuse for other reasons than rights.
+A write needs permissions for its own rows *and* for all stored rows that it changes. These can differ,
+because an ID may belong to another service, check or node than the request says. Consul 1.8 checks only some
+of them. Without ACLs nothing is checked here, since some of these rules refuse for other reasons than
+permissions.
 """
 
 from __future__ import annotations
@@ -13,15 +14,15 @@ from proconsul.domain.acl.gateways import gateway_denied, needs_existing_gateway
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.server.acl.filtering import require
 from proconsul.server.reads import RequestError
-from proconsul.state.catalog_queries import CatalogQueries
+from proconsul.state.catalog.queries import CatalogQueries
 from proconsul.util.gocase import go_lower
 
 
 class CatalogWriter:
-    """The rights of one caller who wants to change the catalog.
+    """The permissions of one caller who wants to change the catalog.
 
-    Methods named `vet_` raise `PermissionDeniedError`. Answers are remembered, because the checks of a
-    registration repeat the same questions. Do not keep an instance while the state may change.
+    Methods named `require_` raise `PermissionDeniedError`. Decisions are cached, because the checks of a
+    registration repeat the same lookups. Do not keep an instance while the state may change.
     """
 
     def __init__(self, authorizer: Authorizer, catalog: CatalogQueries) -> None:
@@ -38,20 +39,20 @@ class CatalogWriter:
             )
         return self._nodes[name]
 
-    def vet_service_name(self, name: str) -> None:
-        """Requires the right to write the service with exactly this name."""
+    def require_service_name(self, name: str) -> None:
+        """Requires permission to write the service with exactly this name."""
         if name not in self._services:
             require(self._authorizer.service_write(name))
             self._services.add(name)
 
-    def vet_node(self, name: str, node_id: str) -> None:
-        """Requires the right to write the node, and the node that has this ID now."""
+    def require_node(self, name: str, node_id: str) -> None:
+        """Requires permission to write the node, and the node that has this ID now."""
         require(self.may_write_node(name))
         holder = self._catalog.node_by_id(node_id).value if node_id else None
         require(holder is None or self._authorizer.node_write(holder.node))
 
-    def vet_service(self, node: str, service: c.NodeService) -> None:
-        """Requires the right to write the service, and the service that has this ID now.
+    def require_service(self, node: str, service: c.NodeService) -> None:
+        """Requires permission to write the service, and the service that has this ID now.
 
         A proxy receives the requests for its destination, so the caller must be allowed to write that, too.
         """
@@ -70,8 +71,8 @@ class CatalogWriter:
         ):
             raise gateway_denied(service.service)
 
-    def vet_check_id(self, node: str, check_id: str, service_id: str) -> None:
-        """Requires the right to write the service or node whose check has this ID now.
+    def require_check_id(self, node: str, check_id: str, service_id: str) -> None:
+        """Requires permission to write the service or node whose check has this ID now.
 
         The check will belong to `service_id`. Some IDs are reserved for the node or for one service.
         """
@@ -81,46 +82,46 @@ class CatalogWriter:
         if stored is None:
             return
         if stored.service_id:
-            self.vet_service_name(stored.service_name)
+            self.require_service_name(stored.service_name)
         else:
             require(self.may_write_node(stored.node))
 
 
-def vet_register(
+def authorize_register(
     request: c.RegisterRequest, authorizer: Authorizer, catalog: CatalogQueries
 ) -> None:
-    """Requires rights for all rows that a registration changes. `check` must be in `checks`."""
+    """Requires permissions for all rows that a registration changes. `check` must be in `checks`."""
     if authorizer.is_unrestricted():
         return
     writer = CatalogWriter(authorizer, catalog)
     node = catalog.node_row(request.node)
     if node is None or _changes_node(request, node):
-        writer.vet_node(request.node, request.id)
+        writer.require_node(request.node, request.id)
     if request.service is not None:
-        writer.vet_service(request.node, request.service)
-    vetted = {go_lower(request.service.id)} if request.service is not None else set()
+        writer.require_service(request.node, request.service)
+    authorized = {go_lower(request.service.id)} if request.service is not None else set()
     for check in request.checks or ():
         if check.node != request.node:
             raise RequestError(
                 f"Node '{check.node}' for check '{check.check_id}' doesn't match register request "
                 f"node '{request.node}'"
             )
-        writer.vet_check_id(check.node, check.check_id, check.service_id)
+        writer.require_check_id(check.node, check.check_id, check.service_id)
         if not check.service_id:
             require(writer.may_write_node(check.node))
-        elif (service_id := go_lower(check.service_id)) not in vetted:
+        elif (service_id := go_lower(check.service_id)) not in authorized:
             service = catalog.instance(check.node, check.service_id)
             if service is None:
                 unknown = f"Unknown service '{check.service_id}' for check '{check.check_id}'"
                 raise _missing(unknown, request.node, authorizer)
-            writer.vet_service_name(service.service)
-            vetted.add(service_id)
+            writer.require_service_name(service.service)
+            authorized.add(service_id)
 
 
-def vet_deregister(
+def authorize_deregister(
     request: c.DeregisterRequest, authorizer: Authorizer, catalog: CatalogQueries
 ) -> None:
-    """Requires the right to write the node, or the service or check that is removed."""
+    """Requires permission to write the node, or the service or check that is removed."""
     if authorizer.is_unrestricted() or CatalogWriter(authorizer, catalog).may_write_node(
         request.node
     ):
@@ -141,12 +142,12 @@ def vet_deregister(
 
 def _missing(unknown: str, node: str, authorizer: Authorizer) -> Exception:
     """Tells only callers who could register the ID that it does not exist."""
-    told = authorizer.service_write_any() or authorizer.node_write(node)
-    return RequestError(unknown) if told else PermissionDeniedError()
+    may_know = authorizer.service_write_any() or authorizer.node_write(node)
+    return RequestError(unknown) if may_know else PermissionDeniedError()
 
 
 def _changes_node(request: c.RegisterRequest, node: c.Node) -> bool:
-    """Returns True if the node changes. Agents repeat it with every service, which needs no right."""
+    """Returns True if the node changes. Agents repeat it with every service, which needs no permission."""
     if request.skip_node_update:
         return False
     given = (request.id, request.node, request.address, request.datacenter)

@@ -3,8 +3,8 @@
 The state machine compiles discovery chains whatever they cost, because Consul's servers do. The leader
 therefore refuses a change that makes a chain too large, before it proposes it.
 
-Lookups of entries ignore upper and lower case, but ACL rules do not. A caller therefore needs the rights for
-every spelling of a name that is in use.
+Lookups of entries ignore upper and lower case, but ACL rules do not. A caller therefore needs the permissions
+for every spelling of a name that is in use.
 """
 
 from __future__ import annotations
@@ -34,7 +34,8 @@ Thousands of small entries may each lead to the same large chain."""
 
 
 def require_for_entries(store: Store, service: str, allows: Callable[[str], bool]) -> None:
-    """Raises `PermissionDeniedError` unless a right holds for a service, however its entries spell it."""
+    """Raises `PermissionDeniedError` unless a permission holds for a service, however its entries spell
+    it."""
     entries = (store.config_entries.find(kind, service) for kind in OF_SERVICES)
     require(all(map(allows, {service, *(entry.name for entry in entries if entry is not None)})))
 

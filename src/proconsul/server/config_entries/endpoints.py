@@ -84,7 +84,8 @@ class ConfigEntries:
         return self._changing_chain.slot() if entry.kind in OF_CHAINS else nullcontext()
 
     def _require_spellings(self, entry: c.ConfigEntry, call: Call) -> None:
-        """Requires the rights for the services of an entry, as the catalog and other entries spell them."""
+        """Requires the permissions for the services of an entry, as the catalog and other entries spell
+        them."""
         store, authorizer = self._context.store, call.authorizer
         if authorizer.is_unrestricted() or entry.kind not in OF_SERVICES:
             return

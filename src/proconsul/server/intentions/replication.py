@@ -1,6 +1,6 @@
 """Copies the primary's intentions into the Raft of a secondary (`agent/consul/leader_connect.go`).
 
-The loop is `federation.replicator`'s. Rows and `service-intentions` entries come in one answer, so that an
+The loop is `federation.replicator`'s. Rows and `service-intentions` entries come in one response, so that an
 intention that changes its form is never missing (ADR 14).
 """
 
@@ -22,7 +22,7 @@ from proconsul.domain.intention_entries import as_rows
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.txn import TxnOp, TxnRequest
-from proconsul.federation.replicator import CANNOT_STORE, Pace, Progress, Replicator
+from proconsul.federation.replicator import CANNOT_STORE, Progress, RateLimits, Replicator
 from proconsul.rpc import methods
 from proconsul.server.acl.replication import batches
 from proconsul.server.config_entries.intentions import commit_entry
@@ -36,8 +36,8 @@ if TYPE_CHECKING:
 
 _ENTRIES_PER_APPLY = 64
 
-PACE = Pace(rounds_per_s=30.0, applies_per_s=30.0)
-"""A change should reach the proxies in 100 ms. At the usual pace, it could wait that long for its round."""
+RATE_LIMITS = RateLimits(rounds_per_s=30.0, applies_per_s=30.0)
+"""A change should reach the proxies in 100 ms. At the usual rate, it could wait that long for its round."""
 
 
 def write_datacenter(context: ServerContext) -> str:
@@ -54,7 +54,12 @@ def replicator(context: ServerContext) -> Replicator | None:
         return None
     replica = IntentionReplica(context)
     return Replicator(
-        "intention", replica, context.primary.source("intention"), context.metrics, time.time, PACE
+        "intention",
+        replica,
+        context.primary.source("intention"),
+        context.metrics,
+        time.time,
+        RATE_LIMITS,
     )
 
 
@@ -66,11 +71,11 @@ class IntentionReplica:
 
     async def fetch(self, min_index: int, token: str) -> tuple[int, Stored]:
         """`Intention.List` of the primary."""
-        answer = await self._context.primary.read(
+        response = await self._context.primary.read(
             methods.INTENTION_LIST,
             DCSpecificRequest(token=token, min_query_index=min_index, stored_intentions=True),
         )
-        return answer.index, Stored(answer.intentions or [], answer.entries or [])
+        return response.index, Stored(response.intentions or [], response.entries or [])
 
     async def commit(self, rows: Stored, _last_index: int, progress: Progress) -> None:
         """Writes entries, then rows, and deletes entries last. Beside Consul, everything becomes a row."""
@@ -126,9 +131,9 @@ class IntentionReplica:
             TxnOp(intention=Raw(encode(ixn.IntentionRequest(op=op, intention=intention))))
             for op, intention in batch
         ]
-        answer = await self._context.apply(MessageType.TXN, TxnRequest(ops=ops))
-        if isinstance(answer, Outcome) and answer.errors:
-            raise ProconsulError("; ".join(error.what for error in answer.errors))
+        response = await self._context.apply(MessageType.TXN, TxnRequest(ops=ops))
+        if isinstance(response, Outcome) and response.errors:
+            raise ProconsulError("; ".join(error.what for error in response.errors))
 
 
 def _name(row: Intention) -> str:

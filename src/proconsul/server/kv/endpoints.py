@@ -98,7 +98,7 @@ class Kvs:
         return await scan(self._context, request, sharing, query, kv.IndexedKeyList)
 
     def _require_list(self, authorizer: Authorizer, prefix: str) -> None:
-        """With `acl.enable_key_list_policy`, the right to read the keys is not enough to list them."""
+        """With `acl.enable_key_list_policy`, permission to read the keys is not enough to list them."""
         if self._context.config.acl.enable_key_list_policy:
             require(authorizer.key_list(prefix))
 

@@ -39,7 +39,7 @@ from proconsul.server.catalog.endpoints import check_node, refuse_surplus_gatewa
 from proconsul.server.catalog.registration import prepared_service
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.leader import LockDelays
-from proconsul.server.kv.txn_permissions import GET, TxnRights
+from proconsul.server.kv.txn_permissions import GET, TxnPermissions
 from proconsul.server.reads import RequestError, meta, refuse
 from proconsul.state.txn import Outcome, Results, Tree
 from proconsul.util.goquote import go_quote
@@ -67,10 +67,10 @@ class Txn:
             prepared, errors = self._prepared(ops, call.authorizer)
             if errors:
                 return TxnResponse(None, errors)
-            answer = await self._execute(request, prepared)
-        if answer.errors:
-            return TxnResponse(None, _numbered(answer.errors, prepared))
-        allowed = _allowed(answer.results, call.authorizer, "is done, but ")
+            outcome = await self._execute(request, prepared)
+        if outcome.errors:
+            return TxnResponse(None, _numbered(outcome.errors, prepared))
+        allowed = _allowed(outcome.results, call.authorizer, "is done, but ")
         return TxnResponse(await run_steps(allowed))
 
     async def _execute(self, request: TxnRequest, prepared: dict[int, TxnOp]) -> Outcome:
@@ -80,21 +80,21 @@ class Txn:
         if not any(map(_changes, ops)):  # anybody may send this, so it must not reach the log
             await self._context.consistent_read()
             return self._context.store.read_transaction(ops)
-        answer = await self._context.apply(MessageType.TXN, replace(request, ops=ops))
-        if not isinstance(answer, Outcome):
-            raise RequestError(f"unexpected return type {type(answer).__name__}")
-        return answer
+        outcome = await self._context.apply(MessageType.TXN, replace(request, ops=ops))
+        if not isinstance(outcome, Outcome):
+            raise RequestError(f"unexpected return type {type(outcome).__name__}")
+        return outcome
 
     def _prepared(
         self, ops: list[TxnOp], authorizer: Authorizer
     ) -> tuple[dict[int, TxnOp], list[TxnError]]:
         """Returns the operations to execute, by their place in the request, and the errors of the others."""
         prepared, errors = dict[int, TxnOp](), list[TxnError]()
-        rights = TxnRights(authorizer, self._context.store)
+        permissions = TxnPermissions(authorizer, self._context.store)
         for at, given in enumerate(ops):
             try:
                 op = self._checked(given)
-                if rights.keeps(op):
+                if permissions.keeps(op):
                     self._check_state(op)
                     prepared[at] = op
             except DomainError as error:
@@ -105,7 +105,8 @@ class Txn:
     def _checked(op: TxnOp) -> TxnOp:
         """Returns the operation with the defaults of a registration. Raises `RequestError`."""
         if not is_nil(op.intention):
-            # Leaders write intentions to Raft directly. Consul accepts them here without checking any rights.
+            # Leaders write intentions to Raft directly. Consul accepts them here without checking any
+            # permissions.
             raise RequestError("intentions cannot be changed in a transaction")
         if op.kv is not None:
             _check_kv(op.kv)

@@ -1,8 +1,8 @@
 """What a token may do in a transaction (agent/consul/acl.go, `vetNodeTxnOp` and others).
 
-Writes of nodes, services and checks need the same rights as registrations. If the caller may not see a row,
-a read does not reveal whether it exists: it returns nothing, or the error for a missing row if the caller may
-see the node. Consul 1.8 gives that error only if the row does not exist.
+Writes of nodes, services and checks need the same permissions as registrations. If the caller may not see a
+row, a read does not reveal whether it exists: it returns nothing, or the error for a missing row if the
+caller may see the node. Consul 1.8 gives that error only if the row does not exist.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ GET = "get"
 _CHECKS = frozenset({kv.KV_CHECK_SESSION, kv.KV_CHECK_INDEX})
 
 
-class TxnRights:
-    """The rights of one caller for one transaction. Pass its operations in order."""
+class TxnPermissions:
+    """The permissions of one caller for one transaction. Pass its operations in order."""
 
     def __init__(self, authorizer: Authorizer, store: Store) -> None:
         self._authorizer, self._store = authorizer, store
@@ -67,7 +67,7 @@ class TxnRights:
         wanted = op.node
         name, by_id = ("node", go_lower(wanted.node)), ("node id", go_lower(wanted.id))
         if op.verb != GET:
-            self._writer.vet_node(wanted.node, wanted.id)
+            self._writer.require_node(wanted.node, wanted.id)
             self._written |= {name, by_id}
             return True
         catalog = self._store.catalog
@@ -80,7 +80,7 @@ class TxnRights:
     def _service(self, op: TxnServiceOp) -> bool:
         row = ("service", go_lower(op.node), go_lower(op.service.id))
         if op.verb != GET:
-            self._writer.vet_service(op.node, op.service)
+            self._writer.require_service(op.node, op.service)
             self._written.add(row)
             return True
         stored = self._store.catalog.instance(op.node, op.service.id)
@@ -98,7 +98,7 @@ class TxnRights:
                 else authorizer.node_read(stored.node)
             )
             return self._reads(row, check.node, state.missing_check(check), seen=seen)
-        self._writer.vet_check_id(check.node, check.check_id, check.service_id)
+        self._writer.require_check_id(check.node, check.check_id, check.service_id)
         if not check.service_id:
             require(self._writer.may_write_node(check.node))
         else:

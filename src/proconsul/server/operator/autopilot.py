@@ -1,4 +1,4 @@
-"""Autopilot judges the health of servers, gives them votes, and removes dead ones (agent/consul/autopilot).
+"""Autopilot checks the health of servers, gives them votes, and removes dead ones (agent/consul/autopilot).
 
 It runs on the leader. The rules are in `domain.autopilot`. Some are more careful than Consul's, for reasons
 that are in `docs/divergence.md`.
@@ -47,7 +47,7 @@ ROUND_S = 10.0
 """The pause between two searches for dead servers. A server unknown to gossip is kept for this time."""
 CHANGE_S = 10.0
 SERVERS_MIN = 3
-"""With fewer voters, the loss of one server stops the cluster. New servers then get their votes at once.
+"""With fewer voters, the loss of one server stops the cluster. New servers then get their votes immediately.
 Failed servers are not removed, since that would only keep them out when they come back."""
 _NEVER = "never"
 
@@ -120,7 +120,7 @@ class Autopilot:
         metrics.gauge("consul.autopilot.healthy", int(self.health.healthy))
 
     async def _ask(self, servers: list[ServerMeta]) -> dict[str, RaftStats]:
-        """Returns the answers to `Status.RaftStats` that came in time, by server ID."""
+        """Returns the responses to `Status.RaftStats` that came in time, by server ID."""
         deadline = asyncio.get_running_loop().time() + HEALTH_S / 2
         found: dict[str, RaftStats] = {}
 
@@ -138,10 +138,10 @@ class Autopilot:
     async def _stats(self, meta: ServerMeta, deadline: float) -> RaftStats:
         if meta.id == self._context.config.identity.node_id:
             return self._views.log_position()
-        answer = await self._connections.rpc(
+        response = await self._connections.rpc(
             meta.destination, "Status.RaftStats", b"\x80", deadline
         )
-        return decode(answer, RaftStats)
+        return decode(response, RaftStats)
 
     def _members(self, ids: set[str] | None = None) -> dict[str, tuple[Member, ServerMeta]]:
         """Returns the servers in the LAN pool that have not left, by ID; only those with `ids`, if given.

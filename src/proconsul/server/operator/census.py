@@ -23,7 +23,7 @@ PAGE_S = 2.0
 ALL_PAGES_S = 8.0
 KEPT_S_MIN = 2.0
 AGENTS_PER_S = 50
-"""The average rate at which agents are asked. Larger datacenters keep their answers longer."""
+"""The average rate at which agents are asked. Larger datacenters keep their responses longer."""
 
 
 class CertificateCensus:
@@ -91,7 +91,7 @@ def _expected(members: list[Member]) -> tuple[list[str], dict[str, list[held.Pag
 
 
 def _add_pages(responses: dict[str, bytes], pages: dict[str, list[held.Page]]) -> int:
-    """Adds the answers to `pages`. Returns the largest number of pages that an agent has."""
+    """Adds the responses to `pages`. Returns the largest number of pages that an agent has."""
     most = 0
     for node, data in responses.items():
         with suppress(msgspec.DecodeError, ValueError, RecursionError):  # it counts as no answer

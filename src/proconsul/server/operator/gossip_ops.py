@@ -92,10 +92,10 @@ class GossipOps:
     ) -> ops.KeyringResponses | ProconsulError | TimeoutError:
         method = methods.INTERNAL_KEYRING_OPERATION
         try:
-            answer = await self._context.call_datacenter(method, datacenter, request)
+            response = await self._context.call_datacenter(method, datacenter, request)
         except (ProconsulError, TimeoutError) as error:
             return error
-        return answer
+        return response
 
     async def event(self, request: ops.EventFireRequest, call: Call) -> ops.EventFireResponse:
         """Sends a user event to all agents of the datacenter."""

@@ -60,7 +60,7 @@ class RaftMembers:
 
     async def joined(self, meta: ServerMeta) -> None:
         """Makes sure that Raft has a server that is alive, with this ID and address."""
-        if not self._has_room(meta):
+        if not self._may_add(meta):
             return
         servers = self._raft.configuration()[0].servers
         address = self._address(meta)
@@ -87,7 +87,7 @@ class RaftMembers:
         for other in displaced:
             await self.joined(other)  # its address may be free now
 
-    def _has_room(self, meta: ServerMeta) -> bool:
+    def _may_add(self, meta: ServerMeta) -> bool:
         """Returns False, and logs the reason, if the server must not be added."""
         servers, address = self._raft.configuration()[0].servers, self._address(meta)
         if len(servers) >= SERVERS_MAX and not any(

@@ -1,6 +1,6 @@
 """Saving and restoring the state of all servers (agent/consul/snapshot_endpoint.go, snapshot/).
 
-A request is forwarded to its datacenter, and there to the leader. Archives are passed on in pieces and kept
+A request is forwarded to its datacenter, and there to the leader. Archives are passed on in chunks and kept
 in temporary files, not in memory. A restore checks the whole archive before it changes anything.
 """
 
@@ -43,7 +43,7 @@ File = TypeVar("File", bound=IO[bytes])
 RESTORE_S = 300.0
 """The time in which a quorum must receive a restored state."""
 REASSERT_S = 60.0
-"""The time in which the leader's duties must run again."""
+"""The time in which the leader routines must run again."""
 SAVES_MAX = 2
 """The most archives at a time, until their last byte is read. Each one needs a file and threads."""
 SAVE_WAIT_S = 30.0
@@ -206,7 +206,7 @@ class Snapshots:
     async def _replace(
         self, meta: ArchiveMeta, state: BinaryIO, files: ExitStack
     ) -> DomainError | None:
-        """Replaces the state, closes `files`, and begins the leader's duties again.
+        """Replaces the state, closes `files`, and begins the leader routines again.
 
         Returns the error, since the caller may be gone.
         """
@@ -285,7 +285,7 @@ def _meta(snapshot: Snapshot) -> ArchiveMeta:
     )
 
 
-async def _nothing() -> bytes:  # noqa: ASYNC124 - an answer is read by waiting
+async def _nothing() -> bytes:  # noqa: ASYNC124 - a response is read by waiting
     return b""
 
 

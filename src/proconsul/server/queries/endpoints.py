@@ -51,7 +51,7 @@ class PreparedQueries:
             query = replace(query, id=self._unused_id())
         _require_write(call.authorizer, query)
         if request.op != q.CREATE:
-            await self._vet_existing(request, query.id, call.authorizer)
+            await self._authorize_existing(request, query.id, call.authorizer)
         request = replace(request, query=query)
         if request.op in {q.CREATE, q.UPDATE}:
             await self._store(request, query, call.authorizer)
@@ -67,21 +67,21 @@ class PreparedQueries:
         if problem := q.query_problem(query):
             raise RequestError(f"Invalid prepared query: {problem}")
         if query.session and self._context.store.sessions.get(query.session).value is None:
-            # The state refuses this, too. But a query without a name needs no rights, so anybody
+            # The state refuses this, too. But a query without a name needs no permissions, so anybody
             # could fill the log with them.
             raise RequestError(f'invalid session "{query.session}"')
         is_limited = query.acl_prefix is None and not authorizer.prepared_query_write("")
         async with self._limited.slot() if is_limited else nullcontext():
             if is_limited:
-                self._check_room(query)
+                self._check_capacity(query)
             if query.is_template:
                 await self._check_template(query)
             if request.op == q.UPDATE and (is_limited or query.is_template):
                 # The stored query may have changed in the meantime.
-                await self._vet_existing(request, query.id, authorizer)
+                await self._authorize_existing(request, query.id, authorizer)
             await self._context.apply(MessageType.PREPARED_QUERY, request)
 
-    def _check_room(self, query: q.PreparedQuery) -> None:
+    def _check_capacity(self, query: q.PreparedQuery) -> None:
         """Refuses a query without a name if its session, or all sessions, hold too many of them."""
         used = self._context.store.queries.unnamed_bytes(without=query.id)
         needed = q.counted_bytes(query)
@@ -95,7 +95,7 @@ class PreparedQueries:
                     ' delete some, or use a token with query_prefix "" { policy = "write" }'
                 )
 
-    async def _vet_existing(
+    async def _authorize_existing(
         self, request: q.PreparedQueryRequest, query_id: str, authorizer: Authorizer
     ) -> None:
         """Raises unless the stored query may be written. It must then be proposed without waiting."""

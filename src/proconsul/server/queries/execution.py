@@ -66,21 +66,21 @@ class Execution:
         self, request: q.PreparedQueryExecuteRequest, _call: Call
     ) -> q.PreparedQueryExecuteResponse:
         query = await self.resolved(request)
-        answer = await self._here(query, request.connect, request.token)
-        rows = self._sorted(request, query, answer.nodes or [])
+        response = await self._here(query, request.connect, request.token)
+        rows = self._sorted(request, query, response.nodes or [])
         if request.limit > 0:
             rows = rows[: request.limit]
-        answer = replace(answer, nodes=rows)
-        return answer if rows else await self._failed_over(request, query, answer)
+        response = replace(response, nodes=rows)
+        return response if rows else await self._failed_over(request, query, response)
 
     async def execute_remote(
         self, request: q.PreparedQueryExecuteRemoteRequest, _call: Call
     ) -> q.PreparedQueryExecuteResponse:
         await self._consistent(request)
-        answer = await self._here(request.query, request.connect, request.token)
+        response = await self._here(request.query, request.connect, request.token)
         if request.limit > 0:
-            answer = replace(answer, nodes=(answer.nodes or [])[: request.limit])
-        return answer
+            response = replace(response, nodes=(response.nodes or [])[: request.limit])
+        return response
 
     async def _here(
         self, query: q.PreparedQuery, connect: bool, token: str
@@ -139,7 +139,7 @@ class Execution:
         self,
         request: q.PreparedQueryExecuteRequest,
         query: q.PreparedQuery,
-        answer: q.PreparedQueryExecuteResponse,
+        response: q.PreparedQueryExecuteResponse,
     ) -> q.PreparedQueryExecuteResponse:
         """Asks the datacenters that the query allows, until one has instances."""
         failovers = 0
@@ -156,7 +156,7 @@ class Execution:
                 **_options(request),
             )
             try:
-                answer = await self._context.call_datacenter(
+                response = await self._context.call_datacenter(
                     methods.PREPARED_QUERY_EXECUTE_REMOTE, datacenter, remote
                 )
             except (ProconsulError, TimeoutError) as error:
@@ -170,9 +170,9 @@ class Execution:
                     error,
                 )
                 continue
-            if answer.nodes:
+            if response.nodes:
                 break
-        return replace(answer, failovers=failovers)
+        return replace(response, failovers=failovers)
 
     def _others(self, failover: q.QueryDatacenterOptions) -> Sequence[str]:
         nearest = [dc for dc in self._datacenters() if dc != self._context.datacenter]

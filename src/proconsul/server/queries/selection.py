@@ -7,7 +7,7 @@ from collections.abc import Callable
 from proconsul.domain.catalog import CheckServiceNode
 from proconsul.domain.mesh_rules import is_terminating
 from proconsul.domain.prepared_query import PreparedQuery, ServiceQuery
-from proconsul.state.catalog_results import has_meta
+from proconsul.state.catalog.results import has_meta
 from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import (
@@ -38,7 +38,7 @@ def selected(
 
 
 class Selector:
-    """Judges instances for one query. The time for an instance does not depend on the size of the query."""
+    """Filters instances for one query. The time for each does not depend on the size of the query."""
 
     __slots__ = ("_excluded", "_ignored", "_query", "_required")
 

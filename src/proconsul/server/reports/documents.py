@@ -37,7 +37,7 @@ _CHARTS = (
 
 
 def encoded(report: reports.Record) -> ServerReport:
-    """Returns the report as the answer of an RPC."""
+    """Returns the report as the response of an RPC."""
     return ServerReport(to_json(report).decode())
 
 

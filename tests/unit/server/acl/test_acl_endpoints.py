@@ -124,7 +124,7 @@ def test_secrets_are_hidden_from_who_may_only_read() -> None:
         ("List", DCSpecificRequest()),
     ],
 )
-def test_reading_rights_do_not_write(method: str, request_: Any) -> None:
+def test_reading_permissions_do_not_write(method: str, request_: Any) -> None:
     with pytest.raises(ProconsulError, match="Permission denied"):
         Asked()(method, request_, READER)
 

@@ -15,7 +15,7 @@ from proconsul.cluster.rate import RateLimiter
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.messages import MessageType
-from proconsul.federation.replicator import Pace, Progress, ReplicationStatus, Source
+from proconsul.federation.replicator import Progress, RateLimits, ReplicationStatus, Source
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.server.acl import replication as acl
@@ -55,7 +55,7 @@ def test_batches_hold_all_in_order_and_none_too_much(sizes: list[int]) -> None:
 
 
 class Secondary(AclInMemory):
-    """A server whose primary is an answer per method."""
+    """A server whose primary is a response per method."""
 
     def __init__(self, *, redacted: bool = False) -> None:
         super().__init__("dc2")
@@ -98,8 +98,8 @@ def _policy(number: int, **fields: Any) -> t.ACLPolicy:
 
 
 async def _rounds(secondary: Secondary, until: Any) -> acl.AclReplication:
-    pace = Pace(rounds_per_s=1000, applies_per_s=1000)
-    replication = acl.AclReplication(secondary.server, lambda: 1_600_000_000.4, pace)
+    limits = RateLimits(rounds_per_s=1000, applies_per_s=1000)
+    replication = acl.AclReplication(secondary.server, lambda: 1_600_000_000.4, limits)
     loops = [asyncio.ensure_future(loop.run()) for loop in replication.loops.values()]
     try:
         async with asyncio.timeout(30):

@@ -61,7 +61,7 @@ def test_a_repeated_id_is_answered_once(acl: AclInMemory) -> None:
     assert rows_of_token(["a"] * 28_000, {"a": "policy"}) == ["policy"]
 
 
-def test_a_caller_without_rights_does_not_learn_whether_an_accessor_exists(
+def test_a_caller_without_permissions_does_not_learn_whether_an_accessor_exists(
     acl: AclInMemory,
 ) -> None:
     def answer(accessor: str) -> r.ACLTokenBatchResponse:

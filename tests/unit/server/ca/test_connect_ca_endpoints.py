@@ -106,7 +106,7 @@ def _call(allowed: str) -> Call:
         ("agent", "service:web", "Permission denied"),
     ],
 )
-def test_a_leaf_needs_the_right_to_be_what_it_says(csr: str, rights: str, expected: Any) -> None:
+def test_a_leaf_needs_permission_to_be_what_it_says(csr: str, rights: str, expected: Any) -> None:
     endpoints = connect_ca(server(), Authority())
     assert _outcome(endpoints.sign(ca.CASignRequest(csr=csr), _call(rights))) == expected
 

@@ -1,6 +1,6 @@
 """The mesh's CA on the leader: beginning, leaves, rotation, a secondary's intermediate.
 
-What it signs is judged by OpenSSL, with the clock of today: the state's clock follows it here.
+What it signs is evaluated by OpenSSL, with the clock of today: the state's clock follows it here.
 """
 
 from __future__ import annotations
@@ -192,7 +192,7 @@ def test_names_that_a_service_does_not_get(name: Any, refusal: str) -> None:
     run(test())
 
 
-def test_a_leaf_has_the_names_that_were_judged_and_no_others() -> None:
+def test_a_leaf_has_the_names_that_were_evaluated_and_no_others() -> None:
     async def test() -> None:
         primary = await made_primary()
         names = ("WEB.Service.Consul.", "web.service.consul", "*.ingress.dc1.consul")

@@ -1,6 +1,6 @@
 """The CA of a secondary: the primary's roots, and an intermediate of its own.
 
-What it signs is judged by OpenSSL, with the clock of today: the state's clock follows it here.
+What it signs is evaluated by OpenSSL, with the clock of today: the state's clock follows it here.
 """
 
 from __future__ import annotations

@@ -134,7 +134,7 @@ def test_types_of_checks_registered_by_definition(definition: dict[str, Any], ki
         {"node": "other", "skip_node_update": True, "check": c.HealthCheck(check_id="x")},
     ],
 )
-def test_registrations_need_write_rights(fields: dict[str, Any]) -> None:
+def test_registrations_need_write_permissions(fields: dict[str, Any]) -> None:
     server = ServerInMemory()
     with pytest.raises(PermissionDeniedError):
         server.call(methods.CATALOG_REGISTER, registration(**fields), only_ok())
@@ -252,7 +252,7 @@ def test_queries_are_narrowed_down() -> None:
         ),
     ],
 )
-def test_questions_that_make_no_sense(method: Method, request_: Any, text: str) -> None:
+def test_queries_that_make_no_sense(method: Method, request_: Any, text: str) -> None:
     with pytest.raises(ProconsulError, match=text):
         ServerInMemory().call(method, request_)
 

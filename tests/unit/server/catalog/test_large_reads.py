@@ -21,7 +21,7 @@ from proconsul.rpc.table import Call, Method
 from proconsul.server.reads import RequestError
 from proconsul.state import kv as state_kv
 from proconsul.state.catalog.nodes import ensure_registration
-from proconsul.state.frozen import Views
+from proconsul.state.read_snapshots import ReadSnapshots
 from proconsul.state.transaction import Transaction
 
 KEYS, NODES = 20_000, 4_000
@@ -63,9 +63,9 @@ def server() -> ServerInMemory:
 def test_who_may_read_nothing_is_answered_without_any_row_being_looked_at(
     server: ServerInMemory, method: Method, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Views, "moment", lambda _views: {})
-    monkeypatch.delattr("proconsul.state.catalog_queries.in_order")
-    monkeypatch.delattr("proconsul.state.catalog_queries.node_info")
+    monkeypatch.setattr(ReadSnapshots, "take", lambda _views: {})
+    monkeypatch.delattr("proconsul.state.catalog.queries.in_order")
+    monkeypatch.delattr("proconsul.state.catalog.queries.node_info")
     answer = asyncio.run(server.table[method].handler(READS[method], Call(NOBODY, None)))
     assert answer.index >= 7
 

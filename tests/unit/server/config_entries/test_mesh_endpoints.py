@@ -1,4 +1,4 @@
-"""`ConfigEntry.*`, `Intention.*`, `DiscoveryChain.*` and gateways' services: rights and errors.
+"""`ConfigEntry.*`, `Intention.*`, `DiscoveryChain.*` and gateways' services: permissions and errors.
 
 What they answer is compared with Consul's in tests/interop/test_mesh_config_against_consul.py.
 """
@@ -84,7 +84,7 @@ def test_an_entry_holds_what_can_be_applied_at_once(fields: dict[str, Any], text
         MeshServerInMemory().write({"Kind": "service-router", "Name": "web", **fields})
 
 
-def test_a_name_in_other_letters_is_the_same_entry_and_needs_the_rights_to_it() -> None:
+def test_a_name_in_other_letters_is_the_same_entry_and_needs_the_permissions_to_it() -> None:
     server = MeshServerInMemory()
     server.write(SERVICE | {"Name": "Ok-web"})
     request = ConfigEntryRequest("upsert", "dc1", from_map(SERVICE))
@@ -95,7 +95,7 @@ def test_a_name_in_other_letters_is_the_same_entry_and_needs_the_rights_to_it() 
     assert [one.name for one in server.store.config_entries.all().value] == ["ok-web"]
 
 
-def test_entries_need_rights() -> None:
+def test_entries_need_permissions() -> None:
     server = MeshServerInMemory()
     for raw in (EXIT, SERVICE | {"Name": "db"}):
         request = ConfigEntryRequest("upsert", "dc1", from_map(raw))
@@ -169,7 +169,7 @@ def test_resolved_configuration() -> None:
 # -- intentions
 
 
-def test_intentions_need_rights_on_their_destination() -> None:
+def test_intentions_need_permissions_on_their_destination() -> None:
     server = MeshServerInMemory()
     mine, other = server.create("a", "ok-db"), server.create("ok-a", "db")
 
@@ -227,7 +227,7 @@ def test_checks(default_allow: bool) -> None:
         check("a", "ok-db", "x")
 
 
-def test_matches_need_the_right_to_read_each_name() -> None:
+def test_matches_need_permission_to_read_each_name() -> None:
     server = MeshServerInMemory()
     entries = [m.IntentionMatchEntry("default", "ok-a"), m.IntentionMatchEntry("default", "b")]
     query = m.IntentionQueryMatch("source", entries)
@@ -355,7 +355,7 @@ def test_another_spelling_does_not_get_around_a_denial(method: Method, request_:
         server.call(method, request_, ALL_BUT_DB)
 
 
-def test_the_first_entry_of_a_service_needs_the_rights_to_its_instances() -> None:
+def test_the_first_entry_of_a_service_needs_the_permissions_to_its_instances() -> None:
     server = MeshServerInMemory()
     server.call(methods.CATALOG_REGISTER, registration(service=c.NodeService(service="db")))
     request = ConfigEntryRequest("upsert", "dc1", from_map(SERVICE | {"Name": "DB"}))

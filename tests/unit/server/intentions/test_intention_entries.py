@@ -119,7 +119,7 @@ def test_a_service_with_permissions_keeps_its_protocol(defaults: dict[str, Any])
             server.write(raw, method)
 
 
-def test_entries_need_the_rights_to_intentions() -> None:
+def test_entries_need_the_permissions_to_intentions() -> None:
     server, owner = Server(), may('service "db" { policy = "write" }')
     server.write(
         entry(DENIED), "Apply", may('service "db" { policy = "read", intentions = "write" }')

@@ -9,7 +9,7 @@ from endpoint_support import ServerInMemory
 from proconsul.server.context import LARGE_WRITE_BYTES, LARGE_WRITES_MAX
 
 
-def test_only_a_few_large_writes_are_under_way() -> None:
+def test_only_a_few_large_writes_are_in_flight() -> None:
     async def scenario() -> None:
         begun, committed = list[int](), asyncio.Event()
 

@@ -216,7 +216,7 @@ def test_dead_servers_go_only_while_three_remain(voters: int, forced: list[str])
     assert cluster.done == []
 
 
-def test_a_server_under_a_new_name_is_judged_by_that_one() -> None:
+def test_a_server_under_a_new_name_is_evaluated_by_that_one() -> None:
     members = [_member(f"s{i}") for i in range(1, 5)]
     old = replace(members[3], name="old", status=MemberStatus.FAILED)
     cluster = _Cluster([*members, old], [_peer(m) for m in members])

@@ -1,4 +1,4 @@
-"""Operations on gossip keys, and user events: rights, all datacenters, refusals."""
+"""Operations on gossip keys, and user events: permissions, all datacenters, refusals."""
 
 from __future__ import annotations
 

@@ -62,7 +62,7 @@ def test_autopilot_is_configured() -> None:
         (methods.OPERATOR_SERVER_HEALTH, o.DCSpecificRequest()),
     ],
 )
-def test_operators_need_rights(method: Method, request_: Any) -> None:
+def test_operators_need_permissions(method: Method, request_: Any) -> None:
     with pytest.raises(PermissionDeniedError):
         ServerInMemory().call(method, request_, only_ok())
 

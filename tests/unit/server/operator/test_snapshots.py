@@ -142,7 +142,7 @@ def test_a_state_goes_out_and_comes_back() -> None:
             assert server.store.kv.get("kept").value is not None
             assert server.store.kv.get("goes").value is None
             assert server.raft.last_index > before
-            # The leader's duties run anew on the restored state, and agents are told to compare.
+            # The leader's routines run anew on the restored state, and agents are told to compare.
             assert server.ready_for_consistent_reads
             await server.context.apply(MessageType.KVS, _write("after"))
             await until(lambda: server.store.catalog.node("s1").value is not None)
@@ -229,7 +229,7 @@ def test_who_goes_away_during_a_restore_leaves_a_whole_leader() -> None:
 
 
 @pytest.mark.parametrize("undecided", [True, False])
-def test_the_duties_begin_anew_unless_nothing_has_changed(undecided: bool) -> None:
+def test_the_routines_begin_anew_unless_nothing_has_changed(undecided: bool) -> None:
     async def run() -> None:
         server = Server(server_config("s1"), Metrics())
         async with running(server):
@@ -250,7 +250,7 @@ def test_the_duties_begin_anew_unless_nothing_has_changed(undecided: bool) -> No
     asyncio.run(run())
 
 
-def test_duties_that_end_late_are_taken_up_all_the_same() -> None:
+def test_routines_that_end_late_are_taken_up_all_the_same() -> None:
     async def run() -> None:
         server = Server(server_config("s1"), Metrics())
         async with running(server):

@@ -1,4 +1,4 @@
-"""`PreparedQuery.*`: rights, what is chosen and in which order, failing over."""
+"""`PreparedQuery.*`: permissions, what is chosen and in which order, failing over."""
 
 from __future__ import annotations
 
@@ -190,7 +190,7 @@ def test_the_querys_own_token_decides(server: QueryServerInMemory) -> None:
         assert len(nodes(server.execute(f"ok{token}", only_ok()))) == number
 
 
-def test_rights_to_queries(server: QueryServerInMemory) -> None:
+def test_permissions_to_queries(server: QueryServerInMemory) -> None:
     mine, other = server.create(name="ok-x", token="secret"), server.create(name="other")
     with pytest.raises(PermissionDeniedError):
         server.create(only_ok(), name="bad")
@@ -251,7 +251,7 @@ def test_a_query_that_changes_hands_while_a_template_is_checked_is_not_overwritt
 
 
 def test_a_query_for_an_unknown_session_does_not_reach_the_log() -> None:
-    """Without a name, it needs no rights."""
+    """Without a name, it needs no permissions."""
     server = QueryServerInMemory()
     before = server.index
     with pytest.raises(RequestError, match='invalid session "none"'):
@@ -267,7 +267,7 @@ def new_session(server: QueryServerInMemory) -> str:
     return str(server.call(methods.SESSION_APPLY, SessionRequest(op="create", session=session)))
 
 
-def test_queries_that_need_no_rights_are_limited_for_each_session_and_for_all(
+def test_queries_that_need_no_permissions_are_limited_for_each_session_and_for_all(
     server: QueryServerInMemory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(q, "SESSION_BYTES_MAX", 150_000)

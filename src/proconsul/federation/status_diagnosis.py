@@ -18,8 +18,8 @@ from proconsul.rpc.dialer import Hop, HopError
 from proconsul.util.errors import ProconsulError
 
 
-class Judge:
-    """Judges the results for one datacenter."""
+class Diagnosis:
+    """Diagnoses the results for one datacenter."""
 
     def __init__(
         self,
@@ -142,8 +142,10 @@ class Judge:
         failure = outcome.failure
         if failure is None or not self._gateways or self._is_own:
             if failure is not None and failure.hop is Hop.DIAL:
-                text = f"start the server {node}. If it is running, check that its RPC port is open"
-                changed = replace(failure, cause=Cause.SERVER_UNREACHABLE, remedy=text)
+                message = (
+                    f"start the server {node}. If it is running, check that its RPC port is open"
+                )
+                changed = replace(failure, cause=Cause.SERVER_UNREACHABLE, remedy=message)
                 return Outcome(changed)
             return outcome
         if not self._has_route:

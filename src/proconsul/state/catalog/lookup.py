@@ -78,35 +78,33 @@ class ServiceLookup:
             [key for key, service in group.items() if service in shown] for group in found
         ], names
 
-    def seen(
+    def index_and_watch(
         self, name: str, names: dict[str, None], connect: bool, *, checks: bool
     ) -> tuple[int, Watch]:
         """Returns the blocking index and the watch for a service whose instances have these `names`.
 
-        If it has no instances, or if proxies answer for it, the answer also depends on other rows.
+        If it has no instances, or if proxies answer for it, the result also depends on other rows.
         """
-        lower = go_lower(name)
-        services = {
-            *map(go_lower, names),
-            *(_terminating(self._tables(), lower) if connect else ()),
-        }
-        keys: list[Hashable] = [("service", service) for service in services]
-        keys += [("connect", lower), ("gateways-of", lower)] if connect else [("service", lower)]
+        t, lower = self._tables(), go_lower(name)
+        if names and not connect:
+            key = ("service", lower)
 
-        def index_now() -> int:
-            t = self._tables()
-            indexes = [self._index_of(t, service, checks=checks) for service in services]
-            if not names:
-                indexes.append(self._index_of_missing(t, lower, checks=checks))
-            if connect:
-                indexes += (
-                    t.gateway_services[at].modify_index for at in t.gateway_names.get(lower, ())
-                )
-            return max(*indexes, self._watches.local_index(*keys), 1)
+            def index_now() -> int:
+                own = self._index_of(self._tables(), lower, checks=checks)
+                return max(own, self._watches.local_index(key), 1)
 
-        watched = (*keys, GATEWAY_SERVICES) if connect else tuple(keys)
-        is_known = bool(names) and not connect
-        return index_now(), Watch(self._watches, watched, index_now if is_known else None)
+            return index_now(), Watch(self._watches, (key,), index_now)
+        indexes = [] if names else [self._index_of_missing(t, lower, checks=checks)]
+        keys: list[Hashable] = [("service", lower)]
+        if connect:
+            services = {*map(go_lower, names), *_terminating(t, lower)}
+            keys = [("connect", lower), ("gateways-of", lower), *(("service", s) for s in services)]
+            indexes += (self._index_of(t, service, checks=checks) for service in services)
+            indexes += (
+                t.gateway_services[at].modify_index for at in t.gateway_names.get(lower, ())
+            )
+        index = max(*indexes, self._watches.local_index(*keys), 1)
+        return index, Watch(self._watches, (*keys, GATEWAY_SERVICES) if connect else tuple(keys))
 
     def _index_of(self, t: Tables, service: str, *, checks: bool) -> int:
         if service not in t.service_names:

@@ -27,6 +27,8 @@ from proconsul.util.steps import (
 
 T = TypeVar("T")
 
+_JOINED_MAX = 2048
+"""How many instances of one node are joined in a step. Each may repeat thousands of the node's checks."""
 TAGS_SORTED_MAX = 50_000
 """`sorted` holds the GIL, so sorting the millions of tags that one service can have would also stop Raft."""
 
@@ -112,15 +114,16 @@ def by_node(
 
     The rows come from a read snapshot, which is taken at the first step.
     """
-    snapshot, found, count = t.node_views.moment(), list[T](), 0
+    snapshot, found, count = t.node_snapshots.take(), list[T](), 0
     for group in groups:
         ids_by_node = defaultdict[str, list[str]](list)
         for node, service_id in group:
             ids_by_node[node].append(service_id)
         for node in sorted(ids_by_node):
             ids = sorted(ids_by_node[node])
-            found += make(snapshot[node], ids)
-            if (count := count + len(ids)) >= ROWS_PER_STEP:
-                count = 0
-                yield
+            for start in range(0, len(ids), _JOINED_MAX):
+                found += make(snapshot[node], ids[start : start + _JOINED_MAX])
+                if (count := count + len(ids)) >= ROWS_PER_STEP:
+                    count = 0
+                    yield
     return found

@@ -85,13 +85,13 @@ def test_a_large_token_is_resolved_in_small_steps(
     world.token(**fields(world))
     most = asyncio.run(Calls().most_in_a_turn(lambda: world.resolver.resolve("s")))
     assert most < CALLS_MAX
-    rights = world.resolver.known("s")
-    assert rights is not None
-    assert rights.key_read("0/0") or rights.service_write("s499")
-    assert not rights.key_read("other")
+    permissions = world.resolver.known("s")
+    assert permissions is not None
+    assert permissions.key_read("0/0") or permissions.service_write("s499")
+    assert not permissions.key_read("other")
 
 
-def test_rights_that_changed_during_a_resolution_are_not_remembered() -> None:
+def test_permissions_that_changed_during_a_resolution_are_not_remembered() -> None:
     async def scene() -> None:
         world = World()
         world.token(policies=world.policies(200, 1))
@@ -106,13 +106,17 @@ def test_rights_that_changed_during_a_resolution_are_not_remembered() -> None:
     asyncio.run(scene())
 
 
-def test_questions_about_all_names_do_not_walk_the_rules() -> None:
-    rights = may("".join(f'service "{n}" {{ policy = "read" }}\n' for n in range(500)))
+def test_queries_about_all_names_do_not_walk_the_rules() -> None:
+    permissions = may("".join(f'service "{n}" {{ policy = "read" }}\n' for n in range(500)))
     keys = may("".join(f'key "{n}" {{ policy = "read" }}\n' for n in range(500)))
     calls = Calls()
     sys.setprofile(calls.note)
     try:
-        found = rights.writes_anything(), rights.service_write_any(), len(keys.key_scopes(""))
+        found = (
+            permissions.writes_anything(),
+            permissions.service_write_any(),
+            len(keys.key_scopes("")),
+        )
     finally:
         sys.setprofile(None)
     assert found == (False, False, 500)
@@ -125,7 +129,7 @@ def test_the_scopes_are_the_outermost_readable_rules_below_the_prefix(seed: int)
     names = ["".join(chars) for size in range(4) for chars in itertools.product("ab", repeat=size)]
     rules = rng.sample([Scope(name, kind) for name in names for kind in (True, False)], 14)
     readable = sorted(rules[:9], key=lambda scope: (scope.name, not scope.is_prefix))
-    rights = may(
+    permissions = may(
         "".join(
             f'key{"_prefix" * rule.is_prefix} "{rule.name}"'
             f' {{ policy = "{"read" if rule in readable else "deny"}" }}\n'
@@ -140,4 +144,6 @@ def test_the_scopes_are_the_outermost_readable_rules_below_the_prefix(seed: int)
             if not any(over.is_prefix and scope.name.startswith(over.name) for over in below[:at])
         ]
         whole = [Scope(prefix, is_prefix=True)]
-        assert rights.key_scopes(prefix) == (whole if rights.key_read(f"{prefix}x") else outermost)
+        assert permissions.key_scopes(prefix) == (
+            whole if permissions.key_read(f"{prefix}x") else outermost
+        )

@@ -14,7 +14,8 @@ from msgspec.structs import replace
 from proconsul.domain.catalog import DeregisterRequest, HealthCheck, NodeService, RegisterRequest
 from proconsul.domain.kv import DirEntry, KVSRequest, TombstoneRequest
 from proconsul.domain.messages import MessageType, encode_command
-from proconsul.state import catalog_results, kv, snapshot
+from proconsul.state import kv, snapshot
+from proconsul.state.catalog import results as catalog_results
 from proconsul.state.fsm import Fsm
 from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult

@@ -1,4 +1,4 @@
-"""Rights are judged by rows that no write under way is about to change."""
+"""Permissions are evaluated by rows that no write in flight is about to change."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.rpc import methods
-from proconsul.server.in_flight import DOUBTED_ROWS_MAX, WAIT_S, WritesUnderWay, rows_of
+from proconsul.server.in_flight import DOUBTED_ROWS_MAX, WAIT_S, WritesInFlight, rows_of
 from proconsul.server.server import Server
 from proconsul.state.fsm import Fsm
 from proconsul.telemetry.metrics import Metrics
@@ -37,7 +37,7 @@ class Log:
         self.barriers += 1
 
 
-async def _abandon(writes: WritesUnderWay, rows: frozenset[Hashable]) -> None:
+async def _abandon(writes: WritesInFlight, rows: frozenset[Hashable]) -> None:
     """Makes a write whose caller gives up."""
 
     async def write() -> None:
@@ -47,17 +47,17 @@ async def _abandon(writes: WritesUnderWay, rows: frozenset[Hashable]) -> None:
         await writes.track(rows, write())
 
 
-def test_who_is_judged_waits_for_writes_to_the_same_rows_alone() -> None:
+def test_authorization_waits_only_for_writes_to_the_same_rows() -> None:
     async def main() -> None:
-        writes = WritesUnderWay(Log().barrier)
+        writes = WritesInFlight(Log().barrier)
 
         async def write() -> asyncio.Task[None]:
             await asyncio.wait_for(writes.settled(frozenset({("node", "other")})), 5)
-            judged = asyncio.create_task(writes.settled(ROW))
+            authorizing = asyncio.create_task(writes.settled(ROW))
             for _ in range(10):
                 await asyncio.sleep(0)
-            assert not judged.done()
-            return judged
+            assert not authorizing.done()
+            return authorizing
 
         await asyncio.wait_for(await writes.track(ROW, write()), 5)
 
@@ -66,7 +66,7 @@ def test_who_is_judged_waits_for_writes_to_the_same_rows_alone() -> None:
 
 def test_an_endless_series_of_writes_makes_nobody_wait_for_ever() -> None:
     async def main() -> None:
-        writes, clock = WritesUnderWay(Log().barrier), asyncio.get_running_loop().time
+        writes, clock = WritesInFlight(Log().barrier), asyncio.get_running_loop().time
         began = clock()
         series = asyncio.gather(*(writes.track(ROW, asyncio.sleep(n)) for n in range(100)))
         await asyncio.sleep(0)
@@ -81,7 +81,7 @@ def test_an_endless_series_of_writes_makes_nobody_wait_for_ever() -> None:
 def test_a_write_that_nobody_waited_for_is_waited_for_by_a_barrier() -> None:
     async def main() -> None:
         log = Log()
-        writes = WritesUnderWay(log.barrier)
+        writes = WritesInFlight(log.barrier)
         await writes.settled(ROW)
         assert log.barriers == 1  # former leaders' writes
         await _abandon(writes, ROW)
@@ -102,7 +102,7 @@ def test_writes_to_other_rows_that_nobody_waited_for_hold_up_nobody() -> None:
             await _abandon(writes, frozenset({next(others)}))
             await asyncio.sleep(0)
 
-        writes = WritesUnderWay(barrier)
+        writes = WritesInFlight(barrier)
         await asyncio.wait_for(writes.settled(ROW), 5)
 
     asyncio.run(main())
@@ -111,7 +111,7 @@ def test_writes_to_other_rows_that_nobody_waited_for_hold_up_nobody() -> None:
 def test_of_very_many_writes_that_nobody_waited_for_no_rows_are_remembered() -> None:
     async def main() -> None:
         log = Log()
-        writes = WritesUnderWay(log.barrier)
+        writes = WritesInFlight(log.barrier)
         await writes.settled(ROW)
         for number in range(DOUBTED_ROWS_MAX + 1):
             await _abandon(writes, frozenset({number}))
@@ -156,7 +156,7 @@ CHECK = c.HealthCheck(node="Old", check_id="up", service_id="WEB")
         (_of(service=SERVICE), txn.TxnRequest(ops=[GET]), True),
     ],
 )
-def test_who_waits_for_whom(under_way: Any, judged: Any, waits: bool) -> None:
+def test_who_waits_for_whom(in_flight: Any, authorizing: Any, waits: bool) -> None:
     fsm = Fsm()
     fsm.apply(10, encode_command(MessageType.REGISTER, OLD))
     types = {
@@ -164,8 +164,8 @@ def test_who_waits_for_whom(under_way: Any, judged: Any, waits: bool) -> None:
         c.DeregisterRequest: MessageType.DEREGISTER,
         txn.TxnRequest: MessageType.TXN,
     }
-    changed = rows_of(types[type(under_way)], under_way, fsm.store)
-    needed = rows_of(types[type(judged)], judged, fsm.store, judged=True)
+    changed = rows_of(types[type(in_flight)], in_flight, fsm.store)
+    needed = rows_of(types[type(authorizing)], authorizing, fsm.store, authorizing=True)
     assert bool(changed & needed) is waits
 
 

@@ -117,7 +117,7 @@ def test_a_transaction_without_a_write_does_not_reach_the_log(op: txn.TxnOp) -> 
     assert server.index == before
 
 
-def test_large_questions_are_not_kept() -> None:
+def test_large_queries_are_not_kept() -> None:
     server = ServerInMemory()
     reads, authorizer = QueryCache(server.store), AllowAll()
     for tags in (["a"], ["a"] * 5000, [LONG] * 20):

@@ -21,8 +21,8 @@ from proconsul.domain.catalog import (
     service_node,
 )
 from proconsul.state.catalog.indexes import kind_index, service_index
-from proconsul.state.catalog.services import own_addresses
-from proconsul.state.catalog_results import (
+from proconsul.state.catalog.lookup import ServiceLookup
+from proconsul.state.catalog.results import (
     by_node,
     has_meta,
     has_tags,
@@ -31,7 +31,7 @@ from proconsul.state.catalog_results import (
     node_info,
     tags_by_service,
 )
-from proconsul.state.service_lookup import ServiceLookup
+from proconsul.state.catalog.services import own_addresses
 from proconsul.state.tables import (
     CHECKS,
     NODE_EXTINCTION,
@@ -73,8 +73,8 @@ class CatalogQueries:
     def _index_of(self, *tables: str) -> int:
         return max(self._tables().max_index(*tables), 1)
 
-    def _seen(self, tables: tuple[str, ...], *keys: Hashable) -> tuple[int, Watch]:
-        """The index of `tables`, and the watch of `keys`, for an answer from rows of these tables."""
+    def _index_and_watch(self, tables: tuple[str, ...], *keys: Hashable) -> tuple[int, Watch]:
+        """The index of `tables`, and the watch of `keys`, for a result from rows of these tables."""
 
         def index_now() -> int:
             return max(self._index_of(*tables), self._watches.local_index(*keys))
@@ -83,7 +83,7 @@ class CatalogQueries:
 
     def version(self) -> QueryResult[None]:
         """The index of the last change of nodes and services."""
-        index, watch = self._seen((NODES, SERVICES), NODES, SERVICES)
+        index, watch = self._index_and_watch((NODES, SERVICES), NODES, SERVICES)
         return QueryResult(index, None, watch)
 
     def merged(self, first: Watch, of_services: list[Watch]) -> Watch:
@@ -100,19 +100,19 @@ class CatalogQueries:
     ) -> QueryResult[list[Node]]:
         """All nodes whose metadata contains `meta`; if they are not `readable`, only their index."""
         t = self._tables()
-        index, watch = self._seen((NODES,), NODES)
+        index, watch = self._index_and_watch((NODES,), NODES)
         rows = in_order(t.nodes) if readable else []
         return QueryResult(index, [row for row in rows if has_meta(row.meta, meta)], watch)
 
     def node(self, name: str) -> QueryResult[Node | None]:
-        index, watch = self._seen((NODES,), ("node", go_lower(name)))
+        index, watch = self._index_and_watch((NODES,), ("node", go_lower(name)))
         return QueryResult(index, self._tables().nodes.get(go_lower(name)), watch)
 
     def node_by_id(self, node_id: str) -> QueryResult[Node | None]:
         t = self._tables()
         key = t.node_ids.get(go_lower(node_id))
         row = t.nodes[key] if key is not None else None
-        index, watch = self._seen((NODES,), NODES)
+        index, watch = self._index_and_watch((NODES,), NODES)
         return QueryResult(index, row, watch)
 
     def node_services(
@@ -135,7 +135,7 @@ class CatalogQueries:
             index = t.max_index(NODES) if may_be_id else self._watches.local_index(NODE_EXTINCTION)
             return QueryResult(index or 1, None, missing)
         watched = NODES if by_id else ("node", key)
-        index, watch = self._seen((NODES, SERVICES), watched, ("node-services", key))
+        index, watch = self._index_and_watch((NODES, SERVICES), watched, ("node-services", key))
         services = in_order(t.services.get(key, {}))
         return QueryResult(index, NodeServices(node, {row.id: row for row in services}), watch)
 
@@ -196,7 +196,7 @@ class CatalogQueries:
         """
         t = self._tables()
         tables = (NODES, SERVICES) if node_meta else (SERVICES,)
-        index, watch = self._seen(tables, *tables)
+        index, watch = self._index_and_watch(tables, *tables)
         keys = [key for key in t.services if readable and has_meta(t.nodes[key].meta, node_meta)]
         rows = [row for key in keys for row in t.services[key].values()]
         found = yield from tags_by_service((row.service, row.tags) for row in rows)
@@ -230,11 +230,11 @@ class CatalogQueries:
         tags = frozenset(map(go_lower, tags))
         if address and not name:
             tags, node_meta = frozenset(), None
-            index, watch = self._seen((NODES, SERVICES), NODES, SERVICES)
+            index, watch = self._index_and_watch((NODES, SERVICES), NODES, SERVICES)
             groups = [list(t.service_addresses.get(address, ()))]
         else:
             groups, names = self._lookup.instances(t, name, connect, readable, tags)
-            index, watch = self._lookup.seen(name, names, connect, checks=False)
+            index, watch = self._lookup.index_and_watch(name, names, connect, checks=False)
         rows = yield from by_node(t, groups, make)
         if tags:
             rows = yield from chosen(rows, lambda row: has_tags(row.service_tags, tags))
@@ -257,7 +257,7 @@ class CatalogQueries:
         t = self._tables()
         tags = frozenset(map(go_lower, tags))
         groups, names = self._lookup.instances(t, name, connect, readable, tags)
-        index, watch = self._lookup.seen(name, names, connect, checks=True)
+        index, watch = self._lookup.index_and_watch(name, names, connect, checks=True)
         rows = yield from by_node(t, groups, instances_of)
         if tags:
             rows = yield from chosen(rows, lambda row: has_tags(row.service.tags, tags))
@@ -272,9 +272,9 @@ class CatalogQueries:
         """
         t = self._tables()
         if kind is None:
-            index, watch = self._seen((NODES, SERVICES, CHECKS), NODES, SERVICES, CHECKS)
+            index, watch = self._index_and_watch((NODES, SERVICES, CHECKS), NODES, SERVICES, CHECKS)
         else:
-            index, watch = self._seen((kind_index(kind),), ("kind", kind))
+            index, watch = self._index_and_watch((kind_index(kind),), ("kind", kind))
         groups = [t.service_kinds.get(kind, {})] if kind else t.service_names.values()
         keys = [key for group in groups for key in group] if readable else []
         rows = yield from by_node(t, [keys], instances_of)
@@ -289,7 +289,7 @@ class CatalogQueries:
     def mesh_dump(self, *, readable: bool) -> Steps[QueryResult[list[CheckServiceNode]]]:
         """Returns the instances that accept calls from the mesh, if they are `readable`."""
         t = self._tables()
-        index, watch = self._seen((NODES, SERVICES, CHECKS), NODES, SERVICES, CHECKS)
+        index, watch = self._index_and_watch((NODES, SERVICES, CHECKS), NODES, SERVICES, CHECKS)
         gateways = t.service_kinds.get(TERMINATING_GATEWAY, ())
         keys = [*chain.from_iterable(t.connect_names.values()), *gateways] if readable else []
         rows = yield from by_node(t, [keys], instances_of)
@@ -305,7 +305,7 @@ class CatalogQueries:
 
     def node_checks(self, node: str, *, readable: bool = True) -> QueryResult[list[HealthCheck]]:
         """The checks of a node and of its services; if they are not `readable`, only their index."""
-        index, watch = self._seen((CHECKS,), ("node-checks", go_lower(node)))
+        index, watch = self._index_and_watch((CHECKS,), ("node-checks", go_lower(node)))
         checks = self._tables().checks.get(go_lower(node), {}) if readable else {}
         return QueryResult(index, in_order(checks), watch)
 
@@ -319,9 +319,11 @@ class CatalogQueries:
     ) -> QueryResult[list[HealthCheck]]:
         """The checks of all instances of a service; if they are not `readable`, only their index."""
         t = self._tables()
-        index, watch = self._seen((CHECKS,), ("check-service", go_lower(name)))
+        index, watch = self._index_and_watch((CHECKS,), ("check-service", go_lower(name)))
         if node_meta:
-            index, watch = self._seen((NODES, CHECKS), ("check-service", go_lower(name)), NODES)
+            index, watch = self._index_and_watch(
+                (NODES, CHECKS), ("check-service", go_lower(name)), NODES
+            )
         keys = sorted(t.check_services.get(go_lower(name), ())) if readable else []
         rows = [
             t.checks[node][key] for node, key in keys if has_meta(t.nodes[node].meta, node_meta)
@@ -334,7 +336,7 @@ class CatalogQueries:
         """All checks of one status, or of any; if they are not `readable`, only their index."""
         t = self._tables()
         tables = (NODES, CHECKS) if node_meta else (CHECKS,)
-        index, watch = self._seen(tables, *tables)
+        index, watch = self._index_and_watch(tables, *tables)
         keys = [key for key in t.checks if readable and has_meta(t.nodes[key].meta, node_meta)]
         rows = [row for key in sorted(keys) for row in in_order(t.checks[key])]
         if state != ANY_STATE:
@@ -351,12 +353,12 @@ class CatalogQueries:
         tables = (NODES, SERVICES, CHECKS)
         if name is None:
             keys = list(t.node_keys)
-            index, watch = self._seen(tables, *tables)
+            index, watch = self._index_and_watch(tables, *tables)
         else:
             key = go_lower(name)
             keys = [key] if key in t.nodes else []
             watched = (("node", key), ("node-services", key), ("node-checks", key))
-            index, watch = self._seen(tables, *watched)
+            index, watch = self._index_and_watch(tables, *watched)
         rows = [
             node_info(t.nodes[key], t.services.get(key, {}), t.checks.get(key, {}))
             for key in keys

@@ -1,7 +1,7 @@
-"""Looks up the rows of a table as they were at one moment, while the table continues to change.
+"""Read snapshots: the rows of a table as they were at one time, while the table continues to change.
 
 Nothing is copied beforehand. Before a row changes, the readers get the old one (copy on write). A writer
-hands each old row over only once, however many queries are under way. The catalog uses this for its nodes,
+hands each old row over only once, however many queries are in flight. The catalog uses this for its nodes,
 whose services and checks are changed in place.
 """
 
@@ -16,16 +16,16 @@ Get = Callable[[str], V | None]
 
 
 class ReadSnapshot(Generic[V]):
-    """The rows of one moment, by key."""
+    """The rows at one point in time, by key."""
 
     __slots__ = ("__weakref__", "_look", "before", "later")
 
     def __init__(self, look: Get[V]) -> None:
         self._look = look
         self.before: dict[str, V | None] = {}
-        """The rows of this moment that changed before `later` began. None means that there was no row."""
+        """The rows of this snapshot that changed before `later` began. None means that there was no row."""
         self.later: ReadSnapshot[V] | None = None
-        """The next moment that somebody reads. It has the rows that changed since it began."""
+        """The next snapshot that has a reader. It has the rows that changed since it began."""
 
     def get(self, key: str) -> V | None:
         """Returns the row of `key`, or None if there was none. It is valid until the end of this step."""
@@ -44,15 +44,15 @@ class ReadSnapshot(Generic[V]):
         return row
 
     def _merge(self) -> None:
-        """Takes over the rows of later moments that are complete, so that lookups stay short."""
+        """Takes over the rows of later snapshots that are complete, so that lookups stay short."""
         while self.later is not None and self.later.later is not None:
             for key, row in self.later.before.items():
                 self.before.setdefault(key, row)
             self.later = self.later.later
 
 
-class Views(Generic[V]):
-    """The readers of one table. A reader that is dropped is forgotten."""
+class ReadSnapshots(Generic[V]):
+    """The read snapshots of one table. One that is dropped is forgotten."""
 
     __slots__ = ("_copy", "_look", "_newest")
 
@@ -64,16 +64,16 @@ class Views(Generic[V]):
     def __bool__(self) -> bool:
         return self._newest is not None and self._newest() is not None
 
-    def moment(self) -> ReadSnapshot[V]:
+    def take(self) -> ReadSnapshot[V]:
         """Returns the rows as they are now. All callers before the next change share the result."""
         newest = None if self._newest is None else self._newest()
         if newest is not None and not newest.before:
             return newest
-        moment = ReadSnapshot(self._look)
+        snapshot = ReadSnapshot(self._look)
         if newest is not None:
-            newest.later = moment
-        self._newest = weakref.ref(moment)
-        return moment
+            newest.later = snapshot
+        self._newest = weakref.ref(snapshot)
+        return snapshot
 
     def keep(self, key: str) -> None:
         """Must be called before the row of `key` is inserted, replaced or removed."""

@@ -1,4 +1,4 @@
-"""What may be written to the catalog with which rights (TestACL_vetRegisterWithACL and others)."""
+"""What may be written to the catalog with which permissions (TestACL_vetRegisterWithACL and others)."""
 
 from __future__ import annotations
 
@@ -49,9 +49,9 @@ def server() -> ServerInMemory:
     ],
 )  # fmt: skip
 def test_registrations_that_are_allowed(
-    server: ServerInMemory, rights: str, fields: dict[str, Any]
+    server: ServerInMemory, permissions: str, fields: dict[str, Any]
 ) -> None:
-    server.call(methods.CATALOG_REGISTER, registration(**fields), may(rights))
+    server.call(methods.CATALOG_REGISTER, registration(**fields), may(permissions))
 
 
 @pytest.mark.parametrize(
@@ -65,10 +65,10 @@ def test_registrations_that_are_allowed(
     ],
 )
 def test_registrations_that_are_refused(
-    server: ServerInMemory, rights: str, fields: dict[str, Any]
+    server: ServerInMemory, permissions: str, fields: dict[str, Any]
 ) -> None:
     with pytest.raises(PermissionDeniedError):
-        server.call(methods.CATALOG_REGISTER, registration(**fields), may(rights))
+        server.call(methods.CATALOG_REGISTER, registration(**fields), may(permissions))
 
 
 @pytest.mark.parametrize(
@@ -101,18 +101,20 @@ def test_checks_that_belong_nowhere_are_refused_with_acls_alone(
     ],
 )
 def test_deregistrations(
-    server: ServerInMemory, rights: str, fields: dict[str, Any], allowed: bool
+    server: ServerInMemory, permissions: str, fields: dict[str, Any], allowed: bool
 ) -> None:
     request = c.DeregisterRequest(node="ok-node", **fields)
     if allowed:
-        server.call(methods.CATALOG_DEREGISTER, request, may(rights))
+        server.call(methods.CATALOG_DEREGISTER, request, may(permissions))
         return
     with pytest.raises(PermissionDeniedError):
-        server.call(methods.CATALOG_DEREGISTER, request, may(rights))
+        server.call(methods.CATALOG_DEREGISTER, request, may(permissions))
 
 
 @pytest.mark.parametrize("fields", [{"service_id": "none"}, {"check_id": "none"}])
-def test_what_is_not_there_cannot_be_vetted(server: ServerInMemory, fields: dict[str, str]) -> None:
+def test_what_is_not_there_cannot_be_authorized(
+    server: ServerInMemory, fields: dict[str, str]
+) -> None:
     with pytest.raises(RequestError, match=r"Unknown (service|check) 'none'"):
         server.call(
             methods.CATALOG_DEREGISTER, c.DeregisterRequest(node="ok-node", **fields), may(WEB)
@@ -120,8 +122,8 @@ def test_what_is_not_there_cannot_be_vetted(server: ServerInMemory, fields: dict
 
 
 def test_a_dump_shows_of_a_node_what_may_be_read(server: ServerInMemory) -> None:
-    rights = may('node_prefix "" { policy = "read" }')
-    found = server.call(methods.INTERNAL_NODE_DUMP, o.DCSpecificRequest(), rights).dump
+    permissions = may('node_prefix "" { policy = "read" }')
+    found = server.call(methods.INTERNAL_NODE_DUMP, o.DCSpecificRequest(), permissions).dump
     assert [(row.node, row.services, [one.check_id for one in row.checks]) for row in found] == [
         ("ok-node", [], ["disk"])
     ]
@@ -143,9 +145,9 @@ def test_keys_are_cut_at_a_separator_after_those_that_may_not_be_read_are_gone()
     for key in ("a/secret/1", "a/open/1", "b"):
         entry = kv.DirEntry(key=key)
         server.call(methods.KVS_APPLY, kv.KVSRequest(op=kv.KV_SET, dir_ent=entry))
-    rights = may('key_prefix "a/open/" { policy = "read" }')
+    permissions = may('key_prefix "a/open/" { policy = "read" }')
     request = kv.KeyListRequest(prefix="a/", separator="/")
-    assert server.call(methods.KVS_LIST_KEYS, request, rights).keys == ["a/open/"]
+    assert server.call(methods.KVS_LIST_KEYS, request, permissions).keys == ["a/open/"]
 
 
 def test_keys_are_listed_for_who_may_list_them_if_that_is_asked_for() -> None:

@@ -1,4 +1,4 @@
-"""A write needs the rights to all that it changes, whatever the request calls it."""
+"""A write needs the permissions to all that it changes, whatever the request calls it."""
 
 from __future__ import annotations
 
