@@ -17,7 +17,6 @@ from proconsul.domain import catalog as c
 from proconsul.domain import connect as ca
 from proconsul.domain.base import encode
 from proconsul.domain.golang.json import to_json
-from proconsul.domain.row_bytes import check_bytes
 from proconsul.interfaces.http import views
 from proconsul.rpc import methods
 from proconsul.rpc.encoding import encode_steps
@@ -83,10 +82,6 @@ def test_names_that_are_not_ascii_are_limited_in_all_checks_together(field: str)
     check = replace(c.HealthCheck(check_id="up"), **{field: "İ" * 1000})
     with pytest.raises(RequestError, match="not ASCII: 100000 characters"):
         ServerInMemory().call(methods.CATALOG_REGISTER, registration(checks=[check] * 100))
-
-
-def test_agents_count_these_names_when_they_divide_checks_among_requests() -> None:
-    assert check_bytes(c.HealthCheck(node="İ" * 1000, check_id="İ" * 2000)) > 3000
 
 
 def test_a_profile_has_a_step_for_each_stack_and_each_text() -> None:

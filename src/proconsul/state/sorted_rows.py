@@ -3,7 +3,7 @@
 The rows are kept in chunks, which are found by their largest keys: a B-tree with two levels.
 
 A `part` of the table shares its chunks, and a shared chunk is copied before it changes (copy on write). So
-a reader gets a read snapshot cheaply, and may read them in steps while the table changes.
+a reader gets a read snapshot cheaply, and may scan it while the table changes.
 """
 
 from __future__ import annotations

@@ -13,7 +13,6 @@ from typing import Literal, NamedTuple
 from proconsul.domain.bounds import size_of
 from proconsul.domain.catalog import HealthCheck, NodeService
 from proconsul.domain.definitions import CheckType, DefinitionError
-from proconsul.domain.row_bytes import repeated_bytes
 from proconsul.runtime.budget import ByteBudget
 from proconsul.util.goquote import go_quote
 
@@ -53,6 +52,12 @@ def check_claim(
     if service is None:
         return Claim(("check", check.check_id), "", size)
     return Claim(("check", check.check_id), service.service, size + repeated_bytes(service))
+
+
+def repeated_bytes(service: NodeService) -> int:
+    """Returns the estimated bytes of each check of a service, which repeats its ID, name and tags."""
+    tags = sum(len(tag) + 16 for tag in service.tags or ())
+    return 256 + len(service.id) + len(service.service) + tags
 
 
 def _bytes_of(parts: tuple[object, ...]) -> int:

@@ -9,11 +9,10 @@ import msgspec
 
 from proconsul.agent.checks.probes import CheckSpec
 from proconsul.agent.config import AgentSettings
-from proconsul.agent.services.capacity import Claim, check_claim, service_claim
+from proconsul.agent.services.capacity import Claim, check_claim, repeated_bytes, service_claim
 from proconsul.domain.bounds import ITEMS_MAX, holds_more, long_check_id
 from proconsul.domain.catalog import CRITICAL, HealthCheck, NodeService, ServiceAddress, Weights
 from proconsul.domain.definitions import CheckType, DefinitionError, ServiceDefinition
-from proconsul.domain.row_bytes import repeated_bytes
 from proconsul.util.address import excess_in_target
 
 CHECKS_BYTES_MAX = 4 << 20

@@ -15,8 +15,8 @@ from proconsul.agent.services.local import CheckEntry, LocalState, ServiceEntry
 from proconsul.agent.sync.refusals import is_blocked, missing_right
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain import errors
+from proconsul.domain.base import encode
 from proconsul.domain.catalog import PASSING, WARNING, DeregisterRequest, RegisterRequest
-from proconsul.domain.row_bytes import check_bytes
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.util.errors import ProconsulError
@@ -24,8 +24,7 @@ from proconsul.util.errors import ProconsulError
 log = logging.getLogger("proconsul.anti_entropy")
 
 CHECKS_BYTES_MAX = 64 * 1024
-"""The limit for the checks in one request, which is encoded in one step. At most 256 checks fit, and their
-names stay within the servers' limit for names that are not ASCII."""
+"""The limit for the encoded checks in one request, so that it stays within the servers' limits."""
 _WORST_FIRST = {WARNING: 1, PASSING: 2}
 """The keys for sorting checks by status. Critical ones get 0."""
 
@@ -162,7 +161,7 @@ class CatalogWriter:
         unsent.sort(key=lambda check: _WORST_FIRST.get(check.check.status, 0))
         fitting, size = list[CheckEntry](), 0
         for check in unsent:
-            size += check_bytes(check.check)
+            size += len(encode(check.check))
             if fitting and size > CHECKS_BYTES_MAX:
                 break
             fitting.append(check)

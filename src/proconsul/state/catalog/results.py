@@ -40,11 +40,6 @@ def has_meta(meta: dict[str, str] | None, wanted: dict[str, str] | None) -> bool
     return meta is not None and wanted.items() <= meta.items()
 
 
-def tags_cost(tags: list[str] | None) -> int:
-    """Returns the `Effort` of comparing an instance's tags in any case of letters."""
-    return 2 * len(tags) + sum(map(len, tags)) // 8 if tags else 0
-
-
 def has_tags(tags: list[str] | None, wanted: frozenset[str]) -> bool:
     """Returns True if `tags` include all `wanted` ones, which are in lower case."""
     return wanted.issubset(map(go_lower, tags or ()))
