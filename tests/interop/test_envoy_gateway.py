@@ -34,10 +34,10 @@ from proconsul.envoy.assembly import Assembly
 from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.mesh_gateway import (
+    LocalServer,
     LocalService,
     MeshGatewaySnapshot,
     RemoteDatacenter,
-    Server,
     mesh_gateway_resources,
 )
 from proconsul.envoy.resources import LISTENER, ResourceSet
@@ -79,7 +79,7 @@ class World:
             domain="consul",
             trust_domain=TRUST,
             binds=(Bind("default", *self.gateways["dc2"]),),
-            servers=(Server("Alpha", backend),),
+            servers=(LocalServer("Alpha", backend),),
             services=(LocalService("web", (backend,)),),
             wan_federation=True,
         )

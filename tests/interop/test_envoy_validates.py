@@ -19,13 +19,13 @@ from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.ingress_gateway import IngressGatewaySnapshot, ingress_gateway_resources
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.mesh_gateway import (
+    LocalServer,
     LocalService,
     MeshGatewaySnapshot,
     RemoteDatacenter,
-    Server,
     mesh_gateway_resources,
 )
-from proconsul.envoy.rbac import Access
+from proconsul.envoy.rbac import ServiceAccess
 from proconsul.envoy.sidecar import SidecarSnapshot, sidecar_resources
 from proconsul.envoy.terminating_gateway import (
     ExternalService,
@@ -33,7 +33,7 @@ from proconsul.envoy.terminating_gateway import (
     terminating_gateway_resources,
 )
 from proconsul.envoy.tls import Leaf, Trust
-from proconsul.envoy.upstreams import Target, Upstream
+from proconsul.envoy.upstreams import ResolvedUpstream, UpstreamTarget
 from proconsul.testing.certs import TestAuthority
 
 pytestmark = pytest.mark.peer
@@ -47,14 +47,14 @@ def test_a_mesh_gateways_resources_are_valid(tmp_path: Path) -> None:
         trust_domain="t.consul",
         binds=(Bind("lan", "127.0.0.1", 1), Bind("wan", "::1", 2)),
         datacenters=(RemoteDatacenter("dc2", (address, name), (address,)),),
-        servers=(Server("s1", address),),
+        servers=(LocalServer("s1", address),),
         services=(LocalService("web", (address,), subset="v1"), LocalService("empty", ())),
         wan_federation=True,
     )
     assert validation_errors(mesh_gateway_resources(snapshot, Assembly()), tmp_path) == ""
 
 
-def upstream_of(protocol: str, *, through_gateways: bool) -> Upstream:
+def upstream_of(protocol: str, *, through_gateways: bool) -> ResolvedUpstream:
     """Returns the upstream `db`, with every kind of config entry that its protocol allows."""
     failover = {"*": kinds.ServiceResolverFailover(datacenters=["dc2", "dc3"])}
     entries: list[Any] = [
@@ -77,11 +77,13 @@ def upstream_of(protocol: str, *, through_gateways: bool) -> Upstream:
         entries.append(kinds.ServiceSplitterConfigEntry(kinds.SERVICE_SPLITTER, "db", splits))
     chain, endpoints = chain_of("db", *entries), (Endpoint("192.0.2.1", 1), Endpoint("::1", 1))
     targets = {
-        key: Target(target.datacenter, target.sni, "spiffe://t/db", endpoints, through_gateways)
+        key: UpstreamTarget(
+            target.datacenter, target.sni, "spiffe://t/db", endpoints, through_gateways
+        )
         for key, target in (chain.targets or {}).items()
     }
     config = {"limits": [{"max_connections": "3"}], "passive_health_check": {"max_failures": 2}}
-    return Upstream(chain, targets, config)
+    return ResolvedUpstream(chain, targets, config)
 
 
 @pytest.mark.parametrize("protocol", ["tcp", "http", "http2", "grpc"])
@@ -90,7 +92,7 @@ def test_sidecars_and_the_other_gateways_get_valid_resources(tmp_path: Path, pro
     leaf = Leaf("web", Path(files.certificate).read_text(), Path(files.key).read_text())
     trust, bind = Trust("t.consul", leaf.chain_pem), Bind("public", "127.0.0.1", 1)
     reads = IntentionPermission("allow", IntentionHTTPPermission(path_prefix="/", methods=["GET"]))
-    access = Access({"a" * 200: True, "reader": (reads,)}, others=False)
+    access = ServiceAccess({"a" * 200: True, "reader": (reads,)}, others=False)
     link = GatewayService(
         service=ServiceName("db"), port=2, protocol=protocol, hosts=["db.example"], sni="db.example",
         ca_file=files.certificate, cert_file=files.certificate, key_file=files.key,

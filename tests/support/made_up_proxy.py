@@ -18,7 +18,7 @@ from envoy.extensions.transport_sockets.tls.v3 import common_pb2, secret_pb2, tl
 
 from proconsul.envoy.clusters import new_cluster, socket_address, with_endpoints
 from proconsul.envoy.endpoints import Endpoint, Priority
-from proconsul.envoy.resources import Resource, ResourceSet, packed
+from proconsul.envoy.resources import Resource, ResourceSet, pack
 from proconsul.testing.certs import CertificateFiles
 
 NAME = "entrance"
@@ -49,15 +49,15 @@ def _listener(address: tuple[str, int]) -> listener_pb2.Listener:
             tls_certificate_sds_secret_configs=[certificate]
         )
     )
-    router = http_pb2.HttpFilter(name="router", typed_config=packed(router_pb2.Router()))
+    router = http_pb2.HttpFilter(name="router", typed_config=pack(router_pb2.Router()))
     http = http_pb2.HttpConnectionManager(
         stat_prefix=NAME,
         rds=http_pb2.Rds(config_source=_ADS, route_config_name=NAME),
         http_filters=[router],
     )
     chain = listener_components_pb2.FilterChain(
-        transport_socket={"name": "tls", "typed_config": packed(tls)},
-        filters=[listener_components_pb2.Filter(name="http", typed_config=packed(http))],
+        transport_socket={"name": "tls", "typed_config": pack(tls)},
+        filters=[listener_components_pb2.Filter(name="http", typed_config=pack(http))],
     )
     return listener_pb2.Listener(name=NAME, address=socket_address(*address), filter_chains=[chain])
 

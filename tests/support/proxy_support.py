@@ -10,9 +10,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from proconsul.agent.proxies.queries import Queries
+from proconsul.agent.proxies.environment import ProxyEnvironment
+from proconsul.agent.proxies.queries import ProxyQueries
 from proconsul.agent.proxies.source import ProxySource
-from proconsul.agent.proxies.surroundings import Surroundings
 from proconsul.agent.services.local import LocalState
 from proconsul.domain import catalog as c
 from proconsul.domain.acl.authorizers import EVERYTHING
@@ -28,7 +28,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
 
-SURROUNDINGS = Surroundings("dc1", ("consul",), "10.0.0.1", False, lambda _sidecar: ())
+ENVIRONMENT = ProxyEnvironment("dc1", ("consul",), "10.0.0.1", False, lambda _sidecar: ())
 
 
 def chain_of(service: str, *entries: Any, mode: str = "") -> chains.CompiledDiscoveryChain:
@@ -111,9 +111,9 @@ class Agent:
         self.servers: Any = Servers()
         self.state, self._scope = LocalState("n", 0.0), scope
         self.authorizer: Callable[[], Any] = lambda: EVERYTHING
-        self.queries = Queries("dc1", self.servers, self.servers, scope)
+        self.queries = ProxyQueries("dc1", self.servers, self.servers, scope)
         self.source = ProxySource(
-            SURROUNDINGS, self.queries, self.state, lambda: "default", self._resolve
+            ENVIRONMENT, self.queries, self.state, lambda: "default", self._resolve
         )
 
     async def _resolve(self, _token: str) -> Any:

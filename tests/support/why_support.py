@@ -1,4 +1,4 @@
-"""Two datacenters in memory, whose real endpoints answer the questions of `mesh why`."""
+"""Two datacenters in memory, whose real endpoints answer the requests of `mesh why`."""
 
 from __future__ import annotations
 

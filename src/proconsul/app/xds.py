@@ -57,21 +57,21 @@ async def _renew(server: XdsServer, secure: SecurePorts) -> None:
 
 
 def _source(agent: Agent, config: AgentConfig, scope: TaskScope) -> ProxySource:
-    from proconsul.agent.proxies.queries import Queries
+    from proconsul.agent.proxies.environment import ProxyEnvironment
+    from proconsul.agent.proxies.queries import ProxyQueries
     from proconsul.agent.proxies.source import ProxySource
-    from proconsul.agent.proxies.surroundings import Surroundings
 
     identity = agent.settings.identity
-    surroundings = Surroundings(
+    environment = ProxyEnvironment(
         datacenter=identity.datacenter,
         domains=tuple(name.strip(".") for name in (identity.domain, config.dns.alt_domain) if name),
         address=config.addresses.advertise,
         default_allows=not identity.acls_enabled or config.acl.default_policy != "deny",
         exposed_checks=agent.registrations.exposed.paths,
     )
-    queries = Queries(identity.datacenter, agent.core.call, agent.connect.leaves, scope)
+    queries = ProxyQueries(identity.datacenter, agent.core.call, agent.connect.leaves, scope)
     return ProxySource(
-        surroundings, queries, agent.local, lambda: agent.tokens.default, agent.access.authorizer
+        environment, queries, agent.local, lambda: agent.tokens.default, agent.access.authorizer
     )
 
 

@@ -1,1 +1,1 @@
-
+"""Builds the resources that configure Envoy, without I/O."""

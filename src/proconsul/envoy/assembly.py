@@ -18,7 +18,7 @@ from proconsul.envoy.resources import (
     RESOURCE_BYTES_MAX,
     Resource,
     ResourceSet,
-    TooLargeError,
+    ResourceTooLargeError,
 )
 
 T = TypeVar("T")
@@ -101,7 +101,7 @@ class Assembly:
             total += size
             if total > RESOURCE_BYTES_MAX:
                 del kept[name]
-                self.leave_out(name, TooLargeError())
+                self.leave_out(name, ResourceTooLargeError())
         return [message for messages in kept.values() for message in messages]
 
     def finish(self) -> ResourceSet:

@@ -22,14 +22,14 @@ from google.protobuf.duration_pb2 import Duration
 from google.protobuf.wrappers_pb2 import BoolValue, UInt32Value
 
 from proconsul.envoy.endpoints import Endpoint, Priority, assignment
-from proconsul.envoy.resources import FROM_AGENT, Resource, packed
+from proconsul.envoy.resources import FROM_AGENT, Resource, pack
 
 CONNECT_TIMEOUT_S = 5.0
 """Consul's default."""
 SERVER_CONNECT_TIMEOUT_S = 1.0
 """Servers are on the gateway's LAN, and the next attempt goes to another one, so fail fast."""
 REMOTE_CONNECT_TIMEOUT_S = 2.0
-"""Leaves room for one retransmitted SYN (after 1 s) on a lossy WAN."""
+"""Leaves time for one retransmitted SYN (after 1 s) on a lossy WAN."""
 EJECTION_S_BASE = 5.0
 EJECTION_S_MAX = 30.0
 """A gateway that has come back is used again after this time at the latest."""
@@ -115,7 +115,7 @@ def use_http2(cluster: Any, **settings: Any) -> None:
     options = http_protocol_options_pb2.HttpProtocolOptions(
         explicit_http_config={"http2_protocol_options": settings}
     )
-    cluster.typed_extension_protocol_options[options.DESCRIPTOR.full_name].CopyFrom(packed(options))
+    cluster.typed_extension_protocol_options[options.DESCRIPTOR.full_name].CopyFrom(pack(options))
 
 
 def with_endpoints(

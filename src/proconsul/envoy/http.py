@@ -20,7 +20,7 @@ from envoy.extensions.filters.network.http_connection_manager.v3 import (
 from proconsul.envoy.clusters import duration
 from proconsul.envoy.listeners import network_filter
 from proconsul.envoy.names import UNREACHED_HEADER, stat_prefix
-from proconsul.envoy.resources import FROM_AGENT, Resource, packed
+from proconsul.envoy.resources import FROM_AGENT, Resource, pack
 
 RBAC_FILTER = "envoy.filters.http.rbac"
 
@@ -38,7 +38,7 @@ def http_filter(name: str, protocol: str, routes: str, *, is_guarded: bool = Fal
     )
     add = manager.http_filters.add
     if is_guarded:
-        add(name=RBAC_FILTER, typed_config=packed(rbac_pb2.RBAC(rules={})))
+        add(name=RBAC_FILTER, typed_config=pack(rbac_pb2.RBAC(rules={})))
         manager.normalize_path.value = True  # else `/a/../admin` passes a rule (CVE-2024-10005)
         manager.local_reply_config.mappers.add(
             filter={"response_flag_filter": {"flags": ["UF", "UH"]}},  # no connection, or no host
@@ -46,12 +46,12 @@ def http_filter(name: str, protocol: str, routes: str, *, is_guarded: bool = Fal
         )
     if protocol == "grpc":
         statistics = grpc_stats_pb2.FilterConfig(stats_for_all_methods={"value": True})
-        add(name="envoy.filters.http.grpc_stats", typed_config=packed(statistics))
+        add(name="envoy.filters.http.grpc_stats", typed_config=pack(statistics))
         add(
             name="envoy.filters.http.grpc_http1_bridge",
-            typed_config=packed(grpc_bridge_pb2.Config()),
+            typed_config=pack(grpc_bridge_pb2.Config()),
         )
-    add(name="envoy.filters.http.router", typed_config=packed(router_pb2.Router()))
+    add(name="envoy.filters.http.router", typed_config=pack(router_pb2.Router()))
     return network_filter("http_connection_manager", manager)
 
 

@@ -24,14 +24,14 @@ from proconsul.envoy.assembly import Assembly
 from proconsul.envoy.http import RBAC_FILTER, http_filter, routes_resource, single_route
 from proconsul.envoy.listeners import network_filter, tcp_filter
 from proconsul.envoy.names import source_hint, stat_prefix
-from proconsul.envoy.rbac import Access, allowed_identities, rules
+from proconsul.envoy.rbac import ServiceAccess, allowed_identities, rules
 from proconsul.envoy.resources import (
     RESOURCE_BYTES_MAX,
     Resource,
-    TooLargeError,
+    ResourceTooLargeError,
     digest_of,
-    encoded,
-    packed,
+    encode,
+    pack,
 )
 
 _DIGEST_BYTES = 8
@@ -44,7 +44,7 @@ class Inbound(Struct, frozen=True):
     """The name in Envoy's statistics."""
     service: str
     protocol: str
-    access: Access
+    access: ServiceAccess
     cluster: str
     server_names: tuple[str, ...] = ()
     """Empty if the listener serves this service alone."""
@@ -60,11 +60,12 @@ class _Guard(Struct, frozen=True):
 
     hints: tuple[str, ...]
     digest: str
-    """Streams are judged only when they begin. To end them too, the chain's name changes with the rules."""
+    """Streams are authorized only when they begin. To end them too, the chain's name changes with the
+    rules."""
     filters: tuple[bytes, ...]
     """Cached messages are encoded, because they take a tenth of the memory that way."""
     validation: bytes
-    """The filter judges the caller's first byte, and a TCP service that speaks first would be heard before
+    """The filter runs at the caller's first byte, and a TCP service that speaks first would be heard before
     that. So the handshake checks the caller, too."""
 
 
@@ -76,7 +77,7 @@ def add_inbound(assembly: Assembly, inbound: Inbound) -> list[bytes]:
     """
     if chains := _add_chains(assembly, f"the access to {inbound.cluster}", inbound):
         return chains
-    closed = replace(inbound, access=Access({}, others=False), bytes_max=RESOURCE_BYTES_MAX)
+    closed = replace(inbound, access=ServiceAccess({}, others=False), bytes_max=RESOURCE_BYTES_MAX)
     return _add_chains(assembly, f"the denial for {inbound.cluster}", closed)
 
 
@@ -89,17 +90,19 @@ def _add_chains(assembly: Assembly, name: str, inbound: Inbound) -> list[bytes]:
     chains, routes = assembly.share(name, key, _chains, inbound, *found) or ([], [])
     assembly.resources += routes
     if 0 < len(chains) < len(found[1]):
-        assembly.leave_out(f"the filter chain of each caller of {inbound.service}", TooLargeError())
+        assembly.leave_out(
+            f"the filter chain of each caller of {inbound.service}", ResourceTooLargeError()
+        )
     return chains
 
 
-def connection_guard(access: Access) -> Any:
+def connection_guard(access: ServiceAccess) -> Any:
     """Returns the filter that closes connections unless they are allowed as a whole."""
     return _rbac_filter(rules(access.without_permissions()))
 
 
-def caller_check(access: Access, *, is_http: bool = False) -> Any:
-    """Returns the check of a caller's certificate. HTTP callers are judged by their requests."""
+def caller_check(access: ServiceAccess, *, is_http: bool = False) -> Any:
+    """Returns the check of a caller's certificate. HTTP callers are authorized per request."""
     identities = [] if is_http else allowed_identities(access)
     return tls.validation(identities)
 
@@ -108,24 +111,24 @@ def _rbac_filter(allowed: Any) -> Any:
     return network_filter("rbac", rbac_pb2.RBAC(stat_prefix="connect_authz", rules=allowed))
 
 
-def _guards(access: Access, is_http: bool) -> tuple[bytes, list[_Guard]]:
+def _guards(access: ServiceAccess, is_http: bool) -> tuple[bytes, list[_Guard]]:
     """Returns the encoded rules for all callers, and the guard of each filter chain."""
     access = access if is_http else access.without_permissions()
     allowed = rules(access)
-    digest = digest_of(encoded(allowed), _DIGEST_BYTES)
+    digest = digest_of(encode(allowed), _DIGEST_BYTES)
     # A denied HTTP caller gets 403, which says more than a closed connection.
-    filters = () if is_http else (encoded(_rbac_filter(allowed)),)
-    guards = [_Guard((), digest, filters, encoded(caller_check(access, is_http=is_http)))]
+    filters = () if is_http else (encode(_rbac_filter(allowed)),)
+    guards = [_Guard((), digest, filters, encode(caller_check(access, is_http=is_http)))]
     for hint, names in _sources_by_hint(access).items():
-        own = Access({name: access.sources[name] for name in names}, others=False)
-        digest = digest_of(encoded(rules(own)), _DIGEST_BYTES)
-        only_these = connection_guard(Access(dict.fromkeys(names, True), others=False))
+        own = ServiceAccess({name: access.sources[name] for name in names}, others=False)
+        digest = digest_of(encode(rules(own)), _DIGEST_BYTES)
+        only_these = connection_guard(ServiceAccess(dict.fromkeys(names, True), others=False))
         check = caller_check(own, is_http=is_http)
-        guards.append(_Guard((hint,), digest, (encoded(only_these),), encoded(check)))
-    return encoded(allowed), guards
+        guards.append(_Guard((hint,), digest, (encode(only_these),), encode(check)))
+    return encode(allowed), guards
 
 
-def _sources_by_hint(access: Access) -> dict[str, list[str]]:
+def _sources_by_hint(access: ServiceAccess) -> dict[str, list[str]]:
     """Returns nothing if unnamed sources may call, because any of them may share a hint with a named one."""
     sources: dict[str, list[str]] = {}
     for name in () if access.others else sorted(access.sources):
@@ -136,9 +139,10 @@ def _sources_by_hint(access: Access) -> dict[str, list[str]]:
 def _chains(
     inbound: Inbound, allowed: bytes, guards: list[_Guard]
 ) -> tuple[list[bytes], list[Resource]]:
-    """Returns the chains, or only the first if all are too large, and the routes. Raises `TooLargeError`."""
+    """Returns the chains, or only the first if all are too large, and the routes. Raises
+    `ResourceTooLargeError`."""
     if len(allowed) > inbound.bytes_max:
-        raise TooLargeError
+        raise ResourceTooLargeError
     if inbound.protocol in HTTP_PROTOCOLS:
         routes = [_guarded_routes(inbound, allowed)]
         proxy = http_filter(inbound.name, inbound.protocol, inbound.cluster, is_guarded=True)
@@ -151,7 +155,7 @@ def _chains(
         size += len(chains[-1])
         if size > inbound.bytes_max:
             if len(chains) == 1:
-                raise TooLargeError
+                raise ResourceTooLargeError
             return chains[:1], routes
     return chains, routes
 
@@ -166,12 +170,12 @@ def _chain(inbound: Inbound, guard: _Guard, proxy: Any) -> bytes:
         transport_socket=tls.accepting(inbound.service, callers=callers),
         filters=[*map(listener_components_pb2.Filter.FromString, guard.filters), proxy],
     )
-    return encoded(chain)
+    return encode(chain)
 
 
 def _guarded_routes(inbound: Inbound, allowed: bytes) -> Resource:
     """The rules are in the routes, where a change applies to the next request of every connection."""
     host = single_route(inbound.cluster, inbound.request_timeout_s)
     guard = http_rbac_pb2.RBACPerRoute(rbac={"rules": RBAC.FromString(allowed)})
-    host.typed_per_filter_config[RBAC_FILTER].CopyFrom(packed(guard))
+    host.typed_per_filter_config[RBAC_FILTER].CopyFrom(pack(guard))
     return routes_resource(inbound.cluster, [host])

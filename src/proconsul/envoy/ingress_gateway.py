@@ -19,9 +19,9 @@ from proconsul.envoy.assembly import Assembly, Part
 from proconsul.envoy.clusters import alpn_of
 from proconsul.envoy.http import http_filter, routes_resource
 from proconsul.envoy.listeners import Bind, new_listener, upstream_tcp_filter
-from proconsul.envoy.resources import Resource, ResourceSet, encoded
+from proconsul.envoy.resources import Resource, ResourceSet, encode
 from proconsul.envoy.routes import virtual_host
-from proconsul.envoy.upstreams import Upstream, add_clusters
+from proconsul.envoy.upstreams import ResolvedUpstream, add_clusters
 
 _Services = Sequence[tuple[GatewayService, CompiledDiscoveryChain]]
 
@@ -37,7 +37,7 @@ class IngressGatewaySnapshot:
     has_tls: bool
     links: tuple[GatewayService, ...]
     """The services of each port."""
-    upstreams: Mapping[str, Upstream]
+    upstreams: Mapping[str, ResolvedUpstream]
     """By name, for every service of `links`."""
 
 
@@ -96,7 +96,7 @@ def _add_hosts(assembly: Assembly, services: _Services) -> list[bytes]:
 
 
 def _encoded_host(chain: CompiledDiscoveryChain, domains: list[str]) -> bytes:
-    return encoded(virtual_host(chain, domains))
+    return encode(virtual_host(chain, domains))
 
 
 def _domains(link: GatewayService) -> set[str]:

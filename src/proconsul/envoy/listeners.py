@@ -20,7 +20,7 @@ from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.envoy.assembly import Part
 from proconsul.envoy.clusters import BUFFER_BYTES_MAX, dead_peer_options, duration, socket_address
 from proconsul.envoy.names import entry_cluster, stat_prefix
-from proconsul.envoy.resources import Resource, packed
+from proconsul.envoy.resources import Resource, pack
 from proconsul.util.address import is_ip
 
 REPEATED_BYTES_MAX = 16 << 20
@@ -73,7 +73,7 @@ def inspecting_listener(bind: Bind, chains: Iterable[bytes]) -> Any:
 @cache
 def _inspection() -> bytes:
     """Returns the settings that all inspecting listeners have in common."""
-    inspector = packed(tls_inspector_pb2.TlsInspector())
+    inspector = pack(tls_inspector_pb2.TlsInspector())
     settings = listener_pb2.Listener(
         listener_filters=[
             {"name": "envoy.filters.listener.tls_inspector", "typed_config": inspector}
@@ -83,7 +83,7 @@ def _inspection() -> bytes:
         max_connections_to_accept_per_socket_event={"value": ACCEPTS_PER_EVENT_MAX},
         socket_options=dead_peer_options(),
     )
-    return packed(settings).value
+    return pack(settings).value
 
 
 def gateway_listeners(binds: Iterable[Bind], kind: str, chains: Sequence[bytes]) -> Part:
@@ -106,7 +106,7 @@ def gateway_listeners(binds: Iterable[Bind], kind: str, chains: Sequence[bytes])
 def network_filter(name: str, settings: Any) -> Any:
     """Returns Envoy's network filter with this short name."""
     return listener_components_pb2.Filter(
-        name=f"envoy.filters.network.{name}", typed_config=packed(settings)
+        name=f"envoy.filters.network.{name}", typed_config=pack(settings)
     )
 
 

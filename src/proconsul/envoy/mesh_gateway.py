@@ -1,4 +1,4 @@
-"""What a mesh gateway is told: a snapshot of its surroundings, and the Envoy resources that follow from it.
+"""The snapshot of a mesh gateway, and the Envoy resources that follow from it.
 
 This is the one place that decides what a mesh gateway routes where. `clusters` and `listeners` know how such
 things are written for Envoy. The snapshot follows `configSnapshotMeshGateway` in the reference's
@@ -22,7 +22,7 @@ from proconsul.envoy.listeners import Bind
 from proconsul.envoy.names import SHADOWED, datacenter_sni, is_valid_sni, server_sni, service_sni
 from proconsul.envoy.resources import (
     ResourceSet,
-    encoded,
+    encode,
 )
 
 SERVICE_CONNECT_TIMEOUT_S = 0.5
@@ -43,7 +43,7 @@ class RemoteDatacenter:
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class Server:
+class LocalServer:
     """A Consul server of the gateway's own datacenter, by its LAN address."""
 
     node: str
@@ -71,7 +71,7 @@ class MeshGatewaySnapshot:
     """`<cluster id>.consul`, from the CA roots."""
     binds: tuple[Bind, ...]
     datacenters: tuple[RemoteDatacenter, ...] = ()
-    servers: tuple[Server, ...] = ()
+    servers: tuple[LocalServer, ...] = ()
     services: tuple[LocalService, ...] = ()
     wan_federation: bool = False
     """Whether the servers are exposed: service meta `consul-wan-federation` = `1`."""
@@ -176,6 +176,6 @@ def _listeners(binds: Sequence[Bind], routes: Sequence[_Route], local_names: str
 
 def _chain(name: str, server_names: Sequence[str], *filters: object) -> bytes:
     match = {"server_names": server_names}
-    return encoded(
+    return encode(
         listener_components_pb2.FilterChain(name=name, filter_chain_match=match, filters=filters)
     )

@@ -12,7 +12,7 @@ from typing import Any
 from urllib.parse import unquote_to_bytes
 
 from proconsul.domain.intention_permissions import IntentionHTTPPermission
-from proconsul.envoy.routes import text_matcher
+from proconsul.envoy.routes import string_matcher
 
 SPELLED_CHARS_MAX = 256
 """Bounds the size of a pattern. Longer paths are treated like regular expressions."""
@@ -25,7 +25,7 @@ _UNUSUAL = "(?i:.*(?://|;|%(?:2[d-f]|3[0-9b]|[46][1-9a-f]|5[0-9acf]|7[0-9ae])).*
 
 def path_conditions(http: IntentionHTTPPermission, *, allows: bool) -> list[dict[str, Any]]:
     """Returns the RBAC conditions that a request's path has to meet for a permission to apply."""
-    path = text_matcher(exact=http.path_exact, prefix=http.path_prefix, regex=http.path_regex)
+    path = string_matcher(exact=http.path_exact, prefix=http.path_prefix, regex=http.path_regex)
     if path is None:
         return []
     as_written = {"url_path": {"path": path}}
@@ -53,4 +53,4 @@ def _spellings_of(byte: int) -> str:
 
 
 def _fits(regex: str) -> dict[str, Any]:
-    return {"url_path": {"path": text_matcher(regex=regex)}}
+    return {"url_path": {"path": string_matcher(regex=regex)}}

@@ -21,10 +21,10 @@ from proconsul.domain.spiffe import DEFAULT_NAMESPACE, ServiceId
 from proconsul.envoy.paths import path_conditions
 from proconsul.envoy.resources import (
     RESOURCE_BYTES_MAX,
-    TooLargeError,
+    ResourceTooLargeError,
     within_limit,
 )
-from proconsul.envoy.routes import method_matcher, named_matcher, text_matcher
+from proconsul.envoy.routes import method_matcher, named_matcher, string_matcher
 
 DENIED_NAME_MAX = 256
 """Only the filter denies longer names, since the patterns for a name grow with the square of its length."""
@@ -38,21 +38,21 @@ _ANY_SERVICE = f"{_BEFORE_NAME}[^/?#]+"
 """Agents have certificates from the same authority, and must not pass for services."""
 
 
-class Access(Struct, frozen=True):
+class ServiceAccess(Struct, frozen=True):
     """Who may call a service."""
 
     sources: Mapping[str, Grant]
     """The services whose grant differs from `others`."""
     others: Grant
 
-    def without_permissions(self) -> Access:
+    def without_permissions(self) -> ServiceAccess:
         """Returns the access for connections whose requests are not seen. Permissions then deny."""
         others = self.others is True
         exceptions = (name for name, grant in self.sources.items() if (grant is True) != others)
-        return Access(dict.fromkeys(exceptions, not others), others)
+        return ServiceAccess(dict.fromkeys(exceptions, not others), others)
 
 
-def access_of(intentions: Iterable[Intention], *, default_allows: bool) -> Access:
+def access_of(intentions: Iterable[Intention], *, default_allows: bool) -> ServiceAccess:
     """Returns what the intentions for a service amount to. They must be in the order of precedence."""
     grants: dict[str, Grant] = {}
     for intention in intentions:
@@ -63,18 +63,18 @@ def access_of(intentions: Iterable[Intention], *, default_allows: bool) -> Acces
         if intention.source_name == WILDCARD:
             break
     others = grants.pop(WILDCARD, default_allows)
-    return Access({name: grant for name, grant in grants.items() if grant != others}, others)
+    return ServiceAccess({name: grant for name, grant in grants.items() if grant != others}, others)
 
 
-def rules(access: Access) -> Any:
-    """Returns RBAC rules that allow exactly this access. Raises `TooLargeError`."""
+def rules(access: ServiceAccess) -> Any:
+    """Returns RBAC rules that allow exactly this access. Raises `ResourceTooLargeError`."""
     allowed = rbac_pb2.RBAC(action=rbac_pb2.RBAC.ALLOW)
     for entry in within_limit(_policies(access)):
         allowed.policies[entry.key].CopyFrom(entry.value)
     return allowed
 
 
-def _policies(access: Access) -> Iterator[Any]:
+def _policies(access: ServiceAccess) -> Iterator[Any]:
     """Yields a named policy for each source that may call, and one for all others."""
     is_service = _principal(regex=_ANY_SERVICE)
     for name, grant in access.sources.items():
@@ -85,7 +85,7 @@ def _policies(access: Access) -> Iterator[Any]:
         yield from _allow("others", [is_service, *unnamed], access.others)
 
 
-def allowed_identities(access: Access) -> list[Any]:
+def allowed_identities(access: ServiceAccess) -> list[Any]:
     """Returns at least one matcher of text. The SPIFFE ID of each service that may connect fits one."""
     access = access.without_permissions()
     names = [_in_uri(name) for name in sorted(access.sources)]
@@ -95,7 +95,7 @@ def allowed_identities(access: Access) -> list[Any]:
     matchers = []
     for first in range(0, len(patterns), PATTERNS_PER_MATCHER):
         choice = "|".join(patterns[first : first + PATTERNS_PER_MATCHER])
-        matchers.append(text_matcher(regex=f"{_BEFORE_NAME}(?:{choice})"))
+        matchers.append(string_matcher(regex=f"{_BEFORE_NAME}(?:{choice})"))
     return matchers
 
 
@@ -112,7 +112,7 @@ def _all_except(names: list[str]) -> list[str]:
 
 
 def _followers(names: list[str]) -> dict[str, str]:
-    """Returns the characters that follow each prefix, or `_END`. Raises `TooLargeError`."""
+    """Returns the characters that follow each prefix, or `_END`. Raises `ResourceTooLargeError`."""
     followers, chars = {"": _END}, 0
     for name in names:
         for end, follower in enumerate(name + _END):
@@ -121,7 +121,7 @@ def _followers(names: list[str]) -> dict[str, str]:
                 followers[name[:end]] = known + follower
                 chars += 1 if known else end + _PATTERN_CHARS
         if chars > RESOURCE_BYTES_MAX:
-            raise TooLargeError
+            raise ResourceTooLargeError
     return followers
 
 
@@ -135,7 +135,7 @@ def _in_uri(name: str) -> str:
 
 
 def _principal(**pattern: str) -> Any:
-    return rbac_pb2.Principal(authenticated={"principal_name": text_matcher(**pattern)})
+    return rbac_pb2.Principal(authenticated={"principal_name": string_matcher(**pattern)})
 
 
 def _allow(name: str, conditions: list[Any], grant: Grant) -> Iterator[Any]:
@@ -162,7 +162,7 @@ def _matches(permission: IntentionPermission) -> Any:
     http = permission.http or IntentionHTTPPermission()
     conditions = path_conditions(http, allows=permission.action == ALLOW)
     for header in http.header or ():
-        text = text_matcher(
+        text = string_matcher(
             exact=header.exact,
             prefix=header.prefix,
             suffix=header.suffix,

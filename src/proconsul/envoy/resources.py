@@ -55,7 +55,7 @@ class Resource:
     @classmethod
     def of(cls, name: str, message: Any) -> Resource:
         """Serialises a protobuf message."""
-        body, type_url = encoded(message), TYPE_PREFIX + message.DESCRIPTOR.full_name
+        body, type_url = encode(message), TYPE_PREFIX + message.DESCRIPTOR.full_name
         return cls(type_url, name, digest_of(body, _VERSION_BYTES), body)
 
 
@@ -81,7 +81,7 @@ class ResourceSet:
         return self.by_type.get(type_url, {})
 
 
-class TooLargeError(ValueError):
+class ResourceTooLargeError(ValueError):
     """A resource would exceed `RESOURCE_BYTES_MAX`."""
 
     def __init__(self) -> None:
@@ -92,16 +92,17 @@ class TooLargeError(ValueError):
 
 
 def within_limit(messages: Iterable[Any]) -> Iterator[Any]:
-    """Yields the messages. Raises `TooLargeError` as soon as they exceed `RESOURCE_BYTES_MAX` together."""
+    """Yields the messages. Raises `ResourceTooLargeError` as soon as they exceed `RESOURCE_BYTES_MAX`
+    together."""
     size = 0
     for message in messages:
         size += message.ByteSize()
         if size > RESOURCE_BYTES_MAX:
-            raise TooLargeError
+            raise ResourceTooLargeError
         yield message
 
 
-def encoded(message: Any) -> bytes:
+def encode(message: Any) -> bytes:
     """Serialises a message deterministically."""
     result: bytes = message.SerializeToString(deterministic=True)
     return result
@@ -112,9 +113,9 @@ def digest_of(data: bytes, digest_bytes: int) -> str:
     return hashlib.blake2b(data, digest_size=digest_bytes).hexdigest()
 
 
-def packed(message: Any) -> any_pb2.Any:
+def pack(message: Any) -> any_pb2.Any:
     """Wraps a message in an `Any`, deterministically."""
     return any_pb2.Any(
         type_url=TYPE_PREFIX + message.DESCRIPTOR.full_name,
-        value=encoded(message),
+        value=encode(message),
     )

@@ -22,7 +22,7 @@ from proconsul.envoy.resources import (
 
 
 def virtual_host(chain: CompiledDiscoveryChain, domains: Sequence[str]) -> Any:
-    """Returns the routes of requests for a service. Raises `TooLargeError`."""
+    """Returns the routes of requests for a service. Raises `ResourceTooLargeError`."""
     host = route_components_pb2.VirtualHost(name=chain.service_name, domains=domains)
     # An application that passes the header on would make its own callers repeat an executed request.
     host.response_headers_to_remove.append(UNREACHED_HEADER)
@@ -66,7 +66,7 @@ def _for_grpc(route: Any) -> Any:
     return copy
 
 
-def text_matcher(**patterns: str) -> dict[str, Any] | None:
+def string_matcher(**patterns: str) -> dict[str, Any] | None:
     """Returns a matcher for the field that is set: `exact`, `prefix`, `suffix`, `contains` or `regex`."""
     for kind, pattern in patterns.items():
         if pattern:
@@ -81,7 +81,7 @@ def named_matcher(name: str, text: dict[str, Any] | None) -> dict[str, Any]:
 
 def method_matcher(methods: Sequence[str]) -> dict[str, Any]:
     """Returns the matcher of requests with one of these methods."""
-    return named_matcher(":method", text_matcher(regex="|".join(methods)))
+    return named_matcher(":method", string_matcher(regex="|".join(methods)))
 
 
 def _set_match(match: Any, wanted: ServiceRouteHTTPMatch) -> None:
@@ -92,14 +92,14 @@ def _set_match(match: Any, wanted: ServiceRouteHTTPMatch) -> None:
     else:
         match.prefix = wanted.path_prefix or "/"
     for header in wanted.header or ():
-        text = text_matcher(
+        text = string_matcher(
             exact=header.exact, prefix=header.prefix, suffix=header.suffix, regex=header.regex
         )
         match.headers.add(**named_matcher(header.name, text), invert_match=header.invert)
     if wanted.methods:
         match.headers.add(**method_matcher(wanted.methods))
     for parameter in wanted.query_param or ():
-        text = text_matcher(exact=parameter.exact, regex=parameter.regex)
+        text = string_matcher(exact=parameter.exact, regex=parameter.regex)
         match.query_parameters.add(**named_matcher(parameter.name, text))
 
 

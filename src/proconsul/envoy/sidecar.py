@@ -24,16 +24,16 @@ from proconsul.envoy.http import http_filter, routes_resource, single_route
 from proconsul.envoy.inbound import Inbound, add_inbound, caller_check, connection_guard
 from proconsul.envoy.listeners import Bind, inspecting_listener, new_listener, upstream_tcp_filter
 from proconsul.envoy.names import target_cluster
-from proconsul.envoy.rbac import Access
+from proconsul.envoy.rbac import ServiceAccess
 from proconsul.envoy.resources import (
     RESOURCE_BYTES_MAX,
     Resource,
     ResourceSet,
-    TooLargeError,
+    ResourceTooLargeError,
 )
 from proconsul.envoy.routes import virtual_host
 from proconsul.envoy.settings import Settings
-from proconsul.envoy.upstreams import Upstream, add_clusters
+from proconsul.envoy.upstreams import ResolvedUpstream, add_clusters
 
 PUBLIC_LISTENER = "public_listener"
 LOCAL_APP = "local_app"
@@ -48,9 +48,9 @@ class SidecarSnapshot(Struct, frozen=True):
     public: Bind
     application: Endpoint
     protocol: str
-    access: Access
+    access: ServiceAccess
     config: Mapping[str, Any] | None = None
-    upstreams: tuple[tuple[Bind, Upstream], ...] = ()
+    upstreams: tuple[tuple[Bind, ResolvedUpstream], ...] = ()
     exposed: tuple[ExposePath, ...] = ()
     agent_address: str = "127.0.0.1"
     """Exposed checks may be called only from there, and from the loopback."""
@@ -79,7 +79,9 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
     return assembly.finish()
 
 
-def _usable_upstreams(snapshot: SidecarSnapshot, assembly: Assembly) -> list[tuple[Bind, Upstream]]:
+def _usable_upstreams(
+    snapshot: SidecarSnapshot, assembly: Assembly
+) -> list[tuple[Bind, ResolvedUpstream]]:
     """Leaves out upstreams whose `envoy_cluster_json` is invalid, or is named like another's cluster.
 
     Envoy has one cluster for a name, so the calls for one service would reach the other.
@@ -142,7 +144,7 @@ def _custom_public_listener(inbound: Inbound, config: Mapping[str, Any] | None) 
     if listener.HasField("default_filter_chain"):
         chains.append(listener.default_filter_chain)
     if len(chains) * (guard.ByteSize() + socket.ByteSize()) > RESOURCE_BYTES_MAX:
-        raise TooLargeError
+        raise ResourceTooLargeError
     for chain in chains:
         chain.filters.insert(0, guard)
         chain.transport_socket.CopyFrom(socket)

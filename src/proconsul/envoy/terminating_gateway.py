@@ -16,11 +16,11 @@ from proconsul.envoy.endpoints import Endpoint, Priority
 from proconsul.envoy.inbound import Inbound, add_inbound
 from proconsul.envoy.listeners import SERVICE_ATTEMPTS_MAX, Bind, gateway_listeners
 from proconsul.envoy.names import SHADOWED, is_valid_sni, service_sni
-from proconsul.envoy.rbac import Access
+from proconsul.envoy.rbac import ServiceAccess
 from proconsul.envoy.resources import (
     RESOURCE_BYTES_MAX,
     ResourceSet,
-    TooLargeError,
+    ResourceTooLargeError,
 )
 
 
@@ -31,7 +31,7 @@ class ExternalService:
     link: GatewayService
     leaf: tls.Leaf
     protocol: str
-    access: Access
+    access: ServiceAccess
     subsets: Mapping[str, tuple[Endpoint, ...]]
     """The instances of each subset. The subset "" has all of them."""
     connect_timeout_s: float = clusters.CONNECT_TIMEOUT_S
@@ -92,7 +92,7 @@ def _add_inbounds(assembly: Assembly, inbounds: Iterable[Inbound]) -> list[bytes
         size += sum(map(len, chains))
     if size <= RESOURCE_BYTES_MAX:
         return assembly.fit(every)
-    assembly.leave_out("the filter chain of each caller", TooLargeError())
+    assembly.leave_out("the filter chain of each caller", ResourceTooLargeError())
     return assembly.fit(needed)
 
 

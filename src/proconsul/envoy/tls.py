@@ -19,7 +19,7 @@ from proconsul.envoy.assembly import Part
 from proconsul.envoy.resources import (
     FROM_AGENT,
     Resource,
-    packed,
+    pack,
     within_limit,
 )
 
@@ -77,7 +77,7 @@ def calling(
     """Returns the socket by which `service` calls one of the SPIFFE `identities`, or anybody.
 
     With `awaits_application`, the handshake fails if the called Envoy cannot connect to its TCP application.
-    That Envoy answers the first message at once, but reads no second one before it has connected. So the
+    That Envoy answers the first message immediately, but reads no second one before it has connected. So the
     caller begins with a curve that Envoy does not prefer, and is asked again (RFC 8446, 4.1.4).
     """
     # The catalog finds a service regardless of case.
@@ -102,11 +102,11 @@ def calling_external(link: GatewayService, alpn: Sequence[str]) -> Any:
         common.tls_certificates.add(
             certificate_chain={"filename": link.cert_file}, private_key={"filename": link.key_file}
         )
-    return base_pb2.TransportSocket(name=_SOCKET, typed_config=packed(context))
+    return base_pb2.TransportSocket(name=_SOCKET, typed_config=pack(context))
 
 
 def validation(identities: Iterable[Any]) -> Any:
-    """Returns the check of a peer's certificate. Raises `TooLargeError`.
+    """Returns the check of a peer's certificate. Raises `ResourceTooLargeError`.
 
     The peer's SPIFFE ID has to fit one of the matchers, if there are any.
     """
@@ -140,4 +140,4 @@ def _socket(context: Any, common: Any, peers: Any | None) -> Any:
         combined = context.common_tls_context.combined_validation_context
         combined.default_validation_context.CopyFrom(peers)
         combined.validation_context_sds_secret_config.CopyFrom(_sds(ROOTS_SECRET))
-    return base_pb2.TransportSocket(name=_SOCKET, typed_config=packed(context))
+    return base_pb2.TransportSocket(name=_SOCKET, typed_config=pack(context))

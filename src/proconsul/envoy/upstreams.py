@@ -23,7 +23,7 @@ from proconsul.envoy.assembly import Assembly, Part
 from proconsul.envoy.endpoints import Endpoint, Priority, assignment
 from proconsul.envoy.escape_hatches import parse_resource
 from proconsul.envoy.names import entry_cluster, source_hint, target_cluster
-from proconsul.envoy.resources import Resource, packed
+from proconsul.envoy.resources import Resource, pack
 from proconsul.envoy.settings import Settings
 
 FAILOVER_TIMEOUT_S = 0.75
@@ -38,7 +38,7 @@ _LIMITS = {
 """Consul's names of an upstream's limits, and Envoy's."""
 
 
-class Target(Struct, frozen=True):
+class UpstreamTarget(Struct, frozen=True):
     """The instances of a service in one datacenter, or the gateways that lead to them."""
 
     datacenter: str
@@ -48,7 +48,7 @@ class Target(Struct, frozen=True):
     endpoints: tuple[Endpoint, ...] | None
     """None while the datacenter has not answered. Envoy then keeps the endpoints that it has."""
     is_routed_by_sni: bool = False
-    last_resort: Target | None = None
+    last_resort: UpstreamTarget | None = None
     """It replaces this target if no target is healthy. Often no agent runs the checks of external services,
     so their terminating gateways are then still tried, as in Consul."""
 
@@ -58,11 +58,11 @@ class Target(Struct, frozen=True):
         return self.endpoints is None or any(endpoint.healthy for endpoint in self.endpoints)
 
 
-class Upstream(Struct, frozen=True):
+class ResolvedUpstream(Struct, frozen=True):
     """A service that a proxy calls. `targets` has all targets of the chain, by their IDs."""
 
     chain: CompiledDiscoveryChain
-    targets: Mapping[str, Target]
+    targets: Mapping[str, UpstreamTarget]
     config: Mapping[str, Any] | None = None
 
     @property
@@ -92,7 +92,7 @@ class _Cluster(Struct, frozen=True):
     is_plain: bool
 
 
-def add_clusters(assembly: Assembly, source: str, upstream: Upstream) -> None:
+def add_clusters(assembly: Assembly, source: str, upstream: ResolvedUpstream) -> None:
     """Adds the clusters by which the service `source` calls an upstream, with their endpoints."""
     chain = upstream.chain
     for key, node in sorted((chain.nodes or {}).items()):
@@ -112,7 +112,7 @@ def add_clusters(assembly: Assembly, source: str, upstream: Upstream) -> None:
             assembly.add(entry, _aggregate, entry, order)
 
 
-def _stages(upstream: Upstream, resolver: DiscoveryResolver) -> list[list[Target]]:
+def _stages(upstream: ResolvedUpstream, resolver: DiscoveryResolver) -> list[list[UpstreamTarget]]:
     """Returns the targets of each cluster, in the order in which they are tried.
 
     Targets are priorities of one cluster, unless each needs its own server name.
@@ -129,9 +129,9 @@ def _add_stage(
     assembly: Assembly,
     name: str,
     source: str,
-    upstream: Upstream,
+    upstream: ResolvedUpstream,
     resolver: DiscoveryResolver,
-    stages: Sequence[Sequence[Target]],
+    stages: Sequence[Sequence[UpstreamTarget]],
 ) -> None:
     """Adds the cluster for the first of `stages`."""
     targets = stages[0]
@@ -156,7 +156,7 @@ def _add_stage(
     assembly.add(name, _cluster, cluster, () if are_separate else targets)
 
 
-def _separate_endpoints(wanted: _Cluster, targets: Sequence[Target]) -> Part:
+def _separate_endpoints(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
     """Yields nothing if the endpoints are unknown or have host names, or for an escape hatch."""
     is_known = any(target.endpoints is not None for target in targets)
     if is_known and not Settings(wanted.config).text("envoy_cluster_json"):
@@ -165,11 +165,11 @@ def _separate_endpoints(wanted: _Cluster, targets: Sequence[Target]) -> Part:
             yield endpoints
 
 
-def _priorities(targets: Sequence[Target]) -> tuple[Priority, ...]:
+def _priorities(targets: Sequence[UpstreamTarget]) -> tuple[Priority, ...]:
     return tuple(Priority(target.endpoints or (), target.datacenter) for target in targets)
 
 
-def _cluster(wanted: _Cluster, targets: Sequence[Target]) -> Part:
+def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
     settings = Settings(wanted.config)
     priorities = _priorities(targets)
     # Servers in Go refuse a handshake that offers no protocol that they know.
@@ -230,7 +230,5 @@ def _aggregate(name: str, members: Sequence[str]) -> Part:
         common_lb_config={"healthy_panic_threshold": {"value": 0}},
     )
     cluster.cluster_type.name = "envoy.clusters.aggregate"
-    cluster.cluster_type.typed_config.CopyFrom(
-        packed(aggregate_pb2.ClusterConfig(clusters=members))
-    )
+    cluster.cluster_type.typed_config.CopyFrom(pack(aggregate_pb2.ClusterConfig(clusters=members)))
     yield Resource.of(name, cluster)

@@ -1,4 +1,4 @@
-"""What a server reports to agents: its survey of the federation, and details about itself.
+"""What a server reports to agents: its probes of the federation, and details about itself.
 
 `Status` reads the JSON of `federation.status`. Agents and servers may differ in version, so a new field
 needs a default. The responses of the HTTP API are made from these types in `diagnostics/probes`.
@@ -94,7 +94,7 @@ class ReplicaProgress(Record, frozen=True):
     last_error: str = ""
 
 
-class Survey(Record, frozen=True):
+class ProbeReport(Record, frozen=True):
     """The response of `Internal.FederationSurvey`. `gateways` are by datacenter."""
 
     status: Status

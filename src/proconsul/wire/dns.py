@@ -340,8 +340,8 @@ def opt_record(edns: Edns, *, scope: int = 0) -> Record:
 def text_record(name: Name | None, ttl: int, text: str) -> Record:
     """Returns a TXT record. A long text is split into several strings."""
     raw = text.encode("utf-8", "surrogateescape")
-    pieces = [raw[at : at + TEXT_BYTES_MAX] for at in range(0, len(raw), TEXT_BYTES_MAX)] or [b""]
-    return Record(name, TXT, ttl, (b"".join(bytes((len(p),)) + p for p in pieces),))
+    chunks = [raw[at : at + TEXT_BYTES_MAX] for at in range(0, len(raw), TEXT_BYTES_MAX)] or [b""]
+    return Record(name, TXT, ttl, (b"".join(bytes((len(p),)) + p for p in chunks),))
 
 
 def encode(

@@ -1,4 +1,4 @@
-"""What a mesh gateway has to know, from its registration and the servers' answers."""
+"""What a mesh gateway has to know, from its registration and the servers' inputs."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from proxy_support import SURROUNDINGS, running_agent
+from proxy_support import ENVIRONMENT, running_agent
 
-from proconsul.agent.proxies.answers import Answers
+from proconsul.agent.proxies.inputs import ProxyInputs
 from proconsul.agent.proxies.mesh_gateway import mesh_gateway_snapshot
 from proconsul.domain import catalog
 from proconsul.domain.catalog import (
@@ -69,7 +69,7 @@ def build(
     services: Mapping[str, Sequence[CheckServiceNode]] | None = None,
     resolvers: tuple[kinds.ConfigEntry, ...] = (),
 ) -> MeshGatewaySnapshot:
-    """The snapshot when the servers have given these answers."""
+    """The snapshot when the servers have given these inputs."""
     native = catalog.ServiceConnect(native=True)
     rows = [
         replace(row, service=replace(row.service, service=name, connect=native))
@@ -84,13 +84,13 @@ def build(
             agent.servers.set("consul.dc1", catalog.IndexedCheckServiceNodes(nodes=list(servers)))
             agent.servers.set(methods.INTERNAL_SERVICE_DUMP, catalog.ServiceDump(nodes=rows))
             agent.servers.set(methods.CONFIG_ENTRY_LIST, IndexedConfigEntries(entries=resolvers))
-            answers = Answers(agent.queries)
+            inputs = ProxyInputs(agent.queries)
             while True:
-                answers.changed.clear()
-                collecting = mesh_gateway_snapshot(service or gateway(), SURROUNDINGS, answers)
-                if snapshot := run_to_completion(answers.compute("", collecting)):
+                inputs.changed.clear()
+                collecting = mesh_gateway_snapshot(service or gateway(), ENVIRONMENT, inputs)
+                if snapshot := run_to_completion(inputs.compute("", collecting)):
                     return snapshot
-                await answers.changed.wait()
+                await inputs.changed.wait()
 
     return asyncio.run(run())
 

@@ -1,4 +1,4 @@
-"""When proxies get a configuration, and by whose rights. The time is virtual."""
+"""When proxies get a configuration, and by whose permissions. The time is virtual."""
 
 from __future__ import annotations
 
@@ -213,7 +213,9 @@ async def test_only_registered_proxies_are_served(agent: Agent) -> None:
 
 
 @with_agent
-async def test_an_envoy_needs_the_right_to_write_the_service_that_it_acts_for(agent: Agent) -> None:
+async def test_an_envoy_needs_the_permission_to_write_the_service_that_it_acts_for(
+    agent: Agent,
+) -> None:
     agent.state.add_service(SIDECAR)
     agent.state.add_service(GATEWAY)
     only_the_proxy = SimpleNamespace(

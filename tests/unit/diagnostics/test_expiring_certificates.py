@@ -1,4 +1,4 @@
-"""The list of certificates, from the agents' answers to the report."""
+"""The list of certificates, from the agents' responses to the report."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from types import SimpleNamespace
 from typing import Any
 
-from proconsul.diagnostics.inventory.certificates import Inventory, report
+from proconsul.diagnostics.inventory.certificates import DatacenterCertificates, report
 from proconsul.domain import held_certificates as held
 from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
 from proconsul.domain.acl.rules import parse_rules
@@ -87,8 +87,8 @@ def test_a_rotation_is_not_done_while_a_leaf_has_the_old_signer() -> None:
         held.HeldCertificate(key, held.MESH_ROOT, key, 0, 9000, key=key) for key in ("new", "old")
     ]
     agent = held.AgentCertificates("n1", [leaf("web"), leaf("api", 120), leaf("db", 90, "old")])
-    inventories = {"dc1": Inventory([agent], roots, "new"), "dc2": None}
-    found = report(inventories, "dc1", [], datetime.fromtimestamp(100, UTC))
+    collected = {"dc1": DatacenterCertificates([agent], roots, "new"), "dc2": None}
+    found = report(collected, "dc1", [], datetime.fromtimestamp(100, UTC))
     assert [(row.name, row.status, row.signed_by) for row in found.certificates] == [
         ("db", "expired", "old"),
         ("api", "ends-soon", "new"),

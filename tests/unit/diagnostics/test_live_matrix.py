@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 
 import pytest
-from survey_support import Servers, probe, wall
+from probe_report_support import Servers, probe, wall
 
 from proconsul.diagnostics.probes.live_matrix import DATACENTERS_MAX, LiveMatrix
 from proconsul.diagnostics.probes.viewers import TOKENS_MAX, Viewers
@@ -26,7 +26,7 @@ def with_datacenters(count: int) -> Callable[[Story], Callable[[], None]]:
     async def run(story: Story) -> None:
         servers = Servers(*(f"dc{number + 1}" for number in range(count)))
         async with TaskScope("test") as scope:
-            await story(servers, LiveMatrix(servers.questions, scope.spawn, wall))
+            await story(servers, LiveMatrix(servers.client, scope.spawn, wall))
 
     return lambda story: lambda: virtual_time.run(run(story))
 
@@ -48,7 +48,7 @@ async def test_a_dead_gateway_ends_a_blocking_query(servers: Servers, live: Live
 
 
 @with_datacenters(2)
-async def test_viewers_share_questions_that_end_with_them(
+async def test_viewers_share_requests_that_end_with_them(
     servers: Servers, live: LiveMatrix
 ) -> None:
     seen, one_round = (await live.get(0, 0))[0], servers.calls
@@ -117,7 +117,7 @@ async def test_datacenters_above_the_limit_are_counted(servers: Servers, live: L
     assert live.omitted == 2
 
 
-def test_only_idle_tokens_make_room_for_new_ones() -> None:
+def test_only_idle_tokens_are_evicted_for_new_ones() -> None:
     viewers = Viewers("dc1", Servers().rpc, TaskScope("test").spawn)
     with ExitStack() as requests:
         for number in range(TOKENS_MAX):

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from why_support import NOW, ROOT, ROOTS, TwoDatacenters, certificate, to_api
 
 from proconsul.acl.settings import AclSettings
-from proconsul.diagnostics.explanation import collector, judge
+from proconsul.diagnostics.explanation import collector, diagnosis
 from proconsul.domain import catalog, errors, intention
 from proconsul.domain.intention_permissions import IntentionHTTPPermission, IntentionPermission
 from proconsul.domain.options import ServiceSpecificRequest
@@ -64,7 +64,7 @@ def test_the_source_needs_a_running_sidecar_with_the_upstream(mesh: TwoDatacente
     assert mesh.outcome(datacenter="dc2") == "depends at source: proxy-down"
 
 
-def test_sources_that_choose_their_own_route_are_not_judged(mesh: TwoDatacenters) -> None:
+def test_sources_that_choose_their_own_route_are_not_evaluated(mesh: TwoDatacenters) -> None:
     mesh.dc1.register("own", connect=catalog.ServiceConnect(native=True))
     assert mesh.outcome("own") == "unknown at source: native"
     mesh.dc1.sidecar("web", to_api(config={"envoy_cluster_json": "{}"}))
@@ -158,7 +158,7 @@ def test_each_route_and_split_has_a_path(
         "It sends 10% of all other requests to new in dc2.",
     ]
     assert mesh.outcome() == "depends at destination: not-registered"
-    monkeypatch.setattr(judge, "PATHS_MAX", 2)
+    monkeypatch.setattr(diagnosis, "PATHS_MAX", 2)
     assert mesh.outcome() == "unknown at chain: too-many-paths"
 
 
@@ -184,7 +184,7 @@ def test_a_silent_datacenter_matters_only_without_failover(mesh: TwoDatacenters)
 def test_servers_that_hang_are_an_answer(
     mesh: TwoDatacenters, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(collector, "ANSWER_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(collector, "RESPONSE_TIMEOUT_S", 0.01)
     monkeypatch.setattr(mesh, "rpc", lambda *_: asyncio.Event().wait())
     assert mesh.outcome() == "unknown at source: no-answer"
 
@@ -222,7 +222,7 @@ def test_the_most_exact_intention_decides_and_else_the_default(mesh: TwoDatacent
         ("allow /", "allow", "", "fails at intention: permissions-need-http"),
     ],
 )
-def test_permissions_judge_requests(
+def test_permissions_evaluate_requests(
     mesh: TwoDatacenters, rule: str, default: str, protocol: str, outcome: str
 ) -> None:
     action, prefix = rule.split()
@@ -266,7 +266,7 @@ def test_hidden_things_are_not_taken_for_absent(mesh: TwoDatacenters, rule: str,
     assert mesh.outcome() == f"unknown at {hop}: missing-rights"
 
 
-def test_rights_may_end_at_the_own_datacenter(mesh: TwoDatacenters) -> None:
+def test_permissions_may_end_at_the_own_datacenter(mesh: TwoDatacenters) -> None:
     mesh.dc1.authorizer, mesh.dc2.authorizer = may(READ_ALL), may("")
     assert mesh.outcome("nobody") == "fails at source: not-registered"
     assert mesh.outcome() == "unknown at destination: missing-rights"

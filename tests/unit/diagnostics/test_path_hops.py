@@ -6,15 +6,15 @@ import socket
 from typing import Any
 
 import pytest
-from survey_support import Servers, probe
+from probe_report_support import Servers, probe
 from why_support import NOW, TwoDatacenters, to_api
 
 from proconsul.diagnostics.explanation.facts import Facts
 from proconsul.diagnostics.explanation.report import Report
+from proconsul.diagnostics.probes.client import ProbeClient
 from proconsul.diagnostics.probes.findings import Problem
 from proconsul.diagnostics.probes.path_ends import End
 from proconsul.diagnostics.probes.paths import PathTest
-from proconsul.diagnostics.probes.questions import Questions
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.federation.reports import Probe
@@ -27,8 +27,8 @@ from proconsul.testing import virtual_time
 
 
 def follow(rpc: RpcCaller, source: str, to: str) -> Report:
-    ends, questions = (End.parse(source), End.parse(to)), Questions(rpc, "secret", "dc1")
-    test = PathTest(*ends, questions, lambda call: Facts(call, AllowAll(), True, NOW))
+    ends, client = (End.parse(source), End.parse(to)), ProbeClient(rpc, "secret", "dc1")
+    test = PathTest(*ends, client, lambda call: Facts(call, AllowAll(), True, NOW))
     return virtual_time.run(test.run())
 
 
@@ -86,11 +86,11 @@ def test_a_redirect_leads_to_a_service_in_the_named_datacenter() -> None:
     mesh.dc1.configure("service-resolver", "api", Redirect={"Datacenter": "dc2"})
 
     async def rpc(method: Method, request: Any) -> Any:
-        is_survey = method in {
+        is_probe_report = method in {
             methods.INTERNAL_FEDERATION_SURVEY,
             methods.OPERATOR_RAFT_GET_CONFIGURATION,
         }
-        return await (servers.rpc if is_survey else mesh.rpc)(method, request)
+        return await (servers.rpc if is_probe_report else mesh.rpc)(method, request)
 
     report = follow(rpc, "service:web", "service:api@dc2")
     assert report.verdict == "works"

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 from msgspec.structs import replace
-from survey_support import PEERS, Servers, wall
+from probe_report_support import PEERS, Servers, wall
 
 from proconsul.diagnostics.probes.servers import ServerOverviews
 from proconsul.domain.errors import NoLeaderError
@@ -15,7 +15,7 @@ from proconsul.testing import virtual_time
 
 
 def advice(servers: Servers) -> tuple[str, list[str]]:
-    overview = virtual_time.run(ServerOverviews(servers.questions).get("dc1"))
+    overview = virtual_time.run(ServerOverviews(servers.client).get("dc1"))
     return overview.state, [f"{item.cause} {item.node}".strip() for item in overview.advice]
 
 
@@ -52,7 +52,7 @@ def test_a_filling_disk_comes_before_notes(free_mib: int, state: str) -> None:
 def test_an_unreachable_datacenter_keeps_its_servers_with_their_age() -> None:
     async def main() -> None:
         servers = Servers("dc1")
-        overviews = ServerOverviews(servers.questions, wall)
+        overviews = ServerOverviews(servers.client, wall)
         await overviews.get("dc1")
         servers.errors["dc1"] = ConnectionRefusedError("refused")
         await asyncio.sleep(30.5)

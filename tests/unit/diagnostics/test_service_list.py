@@ -8,13 +8,13 @@ from typing import Any
 
 from proconsul.cluster.rate import Signal
 from proconsul.diagnostics.inventory.service_list import (
-    FIRST_ANSWER_S,
+    FIRST_RESPONSE_TIMEOUT_S,
     IDLE_S,
     LISTS_MAX,
     Listing,
     ServiceLists,
 )
-from proconsul.diagnostics.inventory.service_rows import ServiceRow, merged, summarised
+from proconsul.diagnostics.inventory.service_rows import ServiceRow, merge, summarise
 from proconsul.domain import catalog
 from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
 from proconsul.domain.acl.rules import NO_RULES
@@ -56,7 +56,7 @@ class Servers:
 def test_the_checks_of_a_sidecar_count_for_its_instance() -> None:
     proxy = catalog.ConnectProxyConfig("api", "api")
     sidecar = instance("proxy", "critical", kind=catalog.CONNECT_PROXY, proxy=proxy)
-    rows = summarised("dc1", [sidecar, instance("api", "passing", tags=["v1"])])
+    rows = summarise("dc1", [sidecar, instance("api", "passing", tags=["v1"])])
     assert rows == {"api": ServiceRow("api", "", True, ["v1"], {"dc1": (0, 0, 1)})}
 
 
@@ -81,7 +81,7 @@ def test_a_silent_datacenter_delays_nothing_and_keeps_its_last_rows() -> None:
             servers = Servers(scope)
             servers.silent = "dc2"
             assert [dc.status for dc in (await servers.next()).datacenters] == ["ok", "loading"]
-            assert asyncio.get_running_loop().time() < FIRST_ANSWER_S + 0.1
+            assert asyncio.get_running_loop().time() < FIRST_RESPONSE_TIMEOUT_S + 0.1
             assert (await servers.next()).datacenters[1].status == "unreachable"
             servers.silent = ""
             assert (await servers.next()).datacenters[1].status == "ok"
@@ -103,7 +103,7 @@ def test_the_agent_stops_following_when_nobody_asks() -> None:
     virtual_time.run(scenario())
 
 
-def test_invented_tokens_leave_room_for_those_with_rights() -> None:
+def test_invented_tokens_leave_capacity_for_those_with_permissions() -> None:
     async def scenario() -> None:
         async with TaskScope("test") as scope:
             servers, nothing = Servers(scope), PolicyAuthorizer(NO_RULES, default_allow=False)
@@ -116,5 +116,5 @@ def test_invented_tokens_leave_room_for_those_with_rights() -> None:
 
 
 def test_the_tags_of_all_datacenters_are_merged() -> None:
-    rows = [summarised(tags, [instance("api", "passing", tags=[*tags])]) for tags in ("cb", "ba")]
-    assert [row.tags for row in merged(rows)] == [["a", "b", "c"]]
+    rows = [summarise(tags, [instance("api", "passing", tags=[*tags])]) for tags in ("cb", "ba")]
+    assert [row.tags for row in merge(rows)] == [["a", "b", "c"]]

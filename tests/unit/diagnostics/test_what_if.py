@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from proconsul.diagnostics.inventory.calls import calls
-from proconsul.diagnostics.inventory.facts import Datacenter, Estate
+from proconsul.diagnostics.inventory.facts import DatacenterFacts, Inventory
 from proconsul.diagnostics.inventory.situation import Loss
 from proconsul.diagnostics.inventory.what_if import Prediction, UnknownPartError, what_if
 from proconsul.domain import catalog
@@ -26,8 +26,10 @@ class Federation:
 
     def __init__(self) -> None:
         servers = [RaftServer(node=f"s{n}", voter=True, leader=n == 1) for n in (1, 2, 3)]
-        self.facts = {dc: Datacenter(dc, servers, [o for o in NAMES if o != dc]) for dc in NAMES}
-        self.estate = Estate({**self.facts}, "dc1", AllowAll(), True, [])
+        self.facts = {
+            dc: DatacenterFacts(dc, servers, [o for o in NAMES if o != dc]) for dc in NAMES
+        }
+        self.inventory = Inventory({**self.facts}, "dc1", AllowAll(), True, [])
         exposing = {catalog.META_WAN_FEDERATION: "1"}
         for dc in NAMES:
             for node in ("g1", "g2"):
@@ -66,7 +68,7 @@ class Federation:
 
     def without(self, **lost: str) -> Prediction:
         loss = Loss(**{kind: frozenset(names.split()) for kind, names in lost.items()})
-        return what_if(self.estate, loss)
+        return what_if(self.inventory, loss)
 
     def routes_without(self, **lost: str) -> list[tuple[str, str, str]]:
         return [
@@ -119,7 +121,7 @@ def test_a_failover_that_intentions_deny_leads_nowhere(federation: Federation) -
 
 def test_a_failover_to_a_silent_datacenter_is_unknown(federation: Federation) -> None:
     federation.fail_over(Datacenters=["dc2"])
-    federation.estate.datacenters["dc2"] = None
+    federation.inventory.datacenters["dc2"] = None
     assert federation.without(datacenters="dc1").verdict == "unknown"
 
 
@@ -186,7 +188,7 @@ def test_calls_name_the_intention_of_the_highest_precedence(federation: Federati
     federation.fail_over(Datacenters=["dc3", "dc2"])
     federation.intend("web", "*", "allow")
     federation.intend("*", "api", "deny")
-    (call,) = calls(federation.estate, "api").calls
+    (call,) = calls(federation.inventory, "api").calls
     assert [target.role for target in call.targets] == ["used", "skipped", "standby"]
     assert {(t.decision, t.intention and t.intention.source) for t in call.targets} == {
         ("deny", "*")
@@ -206,7 +208,7 @@ def test_calls_fail_over_if_the_service_behind_a_terminating_gateway_is_lost(
 
 
 def test_a_report_stops_when_its_time_is_used_up(federation: Federation) -> None:
-    estate = federation.estate
-    estate.budget_s = 0
+    inventory = federation.inventory
+    inventory.budget_s = 0
     with pytest.raises(OverBudgetError):
-        calls(estate)
+        calls(inventory)

@@ -7,14 +7,14 @@ import re
 from hypothesis import given, strategies
 
 from proconsul.domain.spiffe import AgentId, ServiceId
-from proconsul.envoy.rbac import Access, allowed_identities
+from proconsul.envoy.rbac import ServiceAccess, allowed_identities
 
 NAMES = strategies.text("ab-.+]é", min_size=1, max_size=4)
 
 
 @given(strategies.sets(NAMES, max_size=30), NAMES)
 def test_all_services_but_the_denied_ones_fit(denied: set[str], other: str) -> None:
-    matchers = allowed_identities(Access(dict.fromkeys(denied, False), others=True))
+    matchers = allowed_identities(ServiceAccess(dict.fromkeys(denied, False), others=True))
 
     def fits(uri: str) -> bool:
         return any(re.fullmatch(matcher["safe_regex"]["regex"], uri) for matcher in matchers)
@@ -30,4 +30,4 @@ def test_all_services_but_the_denied_ones_fit(denied: set[str], other: str) -> N
 
 
 def test_a_service_that_allows_nobody_has_a_matcher_because_none_would_allow_all() -> None:
-    assert allowed_identities(Access({}, others=False)) == [{"exact": "nobody"}]
+    assert allowed_identities(ServiceAccess({}, others=False)) == [{"exact": "nobody"}]

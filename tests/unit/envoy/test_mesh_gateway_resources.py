@@ -20,10 +20,10 @@ from proconsul.envoy.assembly import Assembly
 from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.mesh_gateway import (
+    LocalServer,
     LocalService,
     MeshGatewaySnapshot,
     RemoteDatacenter,
-    Server,
     mesh_gateway_resources,
 )
 from proconsul.envoy.resources import CLUSTER, ENDPOINT, LISTENER, ResourceSet
@@ -44,8 +44,8 @@ SNAPSHOT = MeshGatewaySnapshot(
         RemoteDatacenter("dc1", ADDRESSES, ADDRESSES),
     ),
     servers=(
-        Server("s2", Endpoint("10.0.0.2", 8300)),
-        Server("S1", Endpoint("10.0.0.1", 8300, healthy=False)),
+        LocalServer("s2", Endpoint("10.0.0.2", 8300)),
+        LocalServer("S1", Endpoint("10.0.0.1", 8300, healthy=False)),
     ),
     services=(LocalService("web", (Endpoint("10.0.0.5", 20000, weight=9),)),),
     wan_federation=True,
@@ -138,12 +138,12 @@ def test_odd_names_and_addresses_do_not_spoil_the_rest() -> None:
     snapshot = replace(
         SNAPSHOT,
         servers=(
-            Server("*", Endpoint("10.0.0.7", 8300)),
-            Server("a b", Endpoint("10.0.0.7", 8300)),
-            Server("", Endpoint("10.0.0.7", 8300)),
-            Server("s1", Endpoint("", 8300)),
-            Server("x.y", Endpoint("10.0.0.7", 0)),
-            Server("s2", Endpoint("10.0.0.2", 8300)),
+            LocalServer("*", Endpoint("10.0.0.7", 8300)),
+            LocalServer("a b", Endpoint("10.0.0.7", 8300)),
+            LocalServer("", Endpoint("10.0.0.7", 8300)),
+            LocalServer("s1", Endpoint("", 8300)),
+            LocalServer("x.y", Endpoint("10.0.0.7", 0)),
+            LocalServer("s2", Endpoint("10.0.0.2", 8300)),
         ),
     )
     resources = resources_of(snapshot)

@@ -16,7 +16,7 @@ from proconsul.envoy import tls
 from proconsul.envoy.assembly import Assembly
 from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.listeners import Bind, gateway_listeners
-from proconsul.envoy.rbac import Access, allowed_identities
+from proconsul.envoy.rbac import ServiceAccess, allowed_identities
 from proconsul.envoy.resources import (
     LISTENER,
     RESOURCE_BYTES_MAX,
@@ -38,11 +38,13 @@ REPEATED_DENIALS = (
 )
 
 
-def _allowing(count: int) -> Access:
-    return Access({f"source-{number}": True for number in range(count)}, others=False)
+def _allowing(count: int) -> ServiceAccess:
+    return ServiceAccess({f"source-{number}": True for number in range(count)}, others=False)
 
 
-def _sidecar(protocol: str, access: Access, config: Mapping[str, Any] | None = None) -> ResourceSet:
+def _sidecar(
+    protocol: str, access: ServiceAccess, config: Mapping[str, Any] | None = None
+) -> ResourceSet:
     snapshot = SidecarSnapshot(TRUST, LEAF, BIND, Endpoint("::1", 2), protocol, access, config)
     return sidecar_resources(snapshot, Assembly())
 
@@ -53,7 +55,7 @@ def _listener(resources: ResourceSet) -> Any:
 
 
 def test_a_denied_name_with_a_slash_does_not_deny_its_prefix() -> None:
-    (matcher,) = allowed_identities(Access({"a/b": False}, others=True))
+    (matcher,) = allowed_identities(ServiceAccess({"a/b": False}, others=True))
     assert "|a(?:[^/?#/][^/?#]*)?|" in matcher["safe_regex"]["regex"]
 
 
@@ -64,16 +66,16 @@ def test_a_service_may_allow_ten_thousand_sources() -> None:
 
 
 def test_rules_that_are_too_large_deny_everybody() -> None:
-    resources = _sidecar("http", Access({"api": REPEATED_DENIALS}, others=True))
+    resources = _sidecar("http", ServiceAccess({"api": REPEATED_DENIALS}, others=True))
     assert "use fewer intentions" in resources.problems[0]
-    assert resources.by_type == _sidecar("http", Access({}, others=False)).by_type
+    assert resources.by_type == _sidecar("http", ServiceAccess({}, others=False)).by_type
     assert RouteConfiguration.FromString(resources.of_type(ROUTE)["local_app"].body).virtual_hosts
 
 
 def test_denied_names_whose_patterns_are_too_large_deny_everybody() -> None:
     denied = {f"{number:03}{'x' * 247}": False for number in range(200)}
-    resources = _sidecar("tcp", Access(denied, others=True))
-    assert resources.by_type == _sidecar("tcp", Access({}, others=False)).by_type
+    resources = _sidecar("tcp", ServiceAccess(denied, others=True))
+    assert resources.by_type == _sidecar("tcp", ServiceAccess({}, others=False)).by_type
 
 
 def test_a_custom_listener_with_too_many_chains_is_left_out() -> None:

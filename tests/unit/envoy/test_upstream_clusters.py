@@ -11,7 +11,7 @@ from proconsul.domain.config_entries import kinds
 from proconsul.envoy.assembly import Assembly
 from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.resources import CLUSTER
-from proconsul.envoy.upstreams import Target, Upstream, add_clusters
+from proconsul.envoy.upstreams import ResolvedUpstream, UpstreamTarget, add_clusters
 
 FIRST = "db.default.dc1.internal.t.consul"
 SECOND = f"failover-target~1~{FIRST}"
@@ -25,11 +25,15 @@ def clusters(
         kinds.SERVICE_RESOLVER, "db", failover=failover, connect_timeout_ns=timeout_s * 10**9
     )
     targets = {
-        "db.default.dc1": Target("dc1", "at-home", "", (Endpoint("10.0.0.1", 1, is_healthy),)),
-        "db.default.dc2": Target("dc2", "abroad", "", (Endpoint("10.0.0.2", 1),), by_gateway),
+        "db.default.dc1": UpstreamTarget(
+            "dc1", "at-home", "", (Endpoint("10.0.0.1", 1, is_healthy),)
+        ),
+        "db.default.dc2": UpstreamTarget(
+            "dc2", "abroad", "", (Endpoint("10.0.0.2", 1),), by_gateway
+        ),
     }
     assembly = Assembly()
-    add_clusters(assembly, "web", Upstream(chain_of("db", resolver), targets))
+    add_clusters(assembly, "web", ResolvedUpstream(chain_of("db", resolver), targets))
     resources = assembly.finish().of_type(CLUSTER)
     return {name: Cluster.FromString(resource.body) for name, resource in resources.items()}
 

@@ -1,1 +1,1 @@
-"""What the proxies of this machine are told."""
+"""Collects the configuration of the proxies on this machine."""

@@ -1,12 +1,12 @@
-"""What an ingress gateway has to know, collected from its registration and from the servers."""
+"""Collects the snapshot of an ingress gateway from its registration and from the servers."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
-from proconsul.agent.proxies import questions
-from proconsul.agent.proxies.answers import Answers
-from proconsul.agent.proxies.surroundings import Surroundings
+from proconsul.agent.proxies import fetch
+from proconsul.agent.proxies.environment import ProxyEnvironment
+from proconsul.agent.proxies.inputs import ProxyInputs
 from proconsul.agent.proxies.upstreams import Upstreams
 from proconsul.domain.catalog import INGRESS_GATEWAY, NodeService, Upstream
 from proconsul.domain.gateways import GatewayService
@@ -18,19 +18,19 @@ from proconsul.util.steps import Steps
 
 
 def ingress_gateway_snapshot(
-    gateway: NodeService, agent: Surroundings, answers: Answers
+    gateway: NodeService, agent: ProxyEnvironment, inputs: ProxyInputs
 ) -> Steps[IngressGatewaySnapshot | None]:
     """Returns None while the certificates or the gateway's config entry are not known."""
-    trust = answers.get(questions.trust)
-    has_tls = answers.get(questions.ingress_has_tls, gateway.service)
-    links = answers.get(questions.linked_services, gateway.service, INGRESS_GATEWAY)
+    trust = inputs.get(fetch.trust)
+    has_tls = inputs.get(fetch.ingress_has_tls, gateway.service)
+    links = inputs.get(fetch.linked_services, gateway.service, INGRESS_GATEWAY)
     if trust is None or has_tls is None or links is None:
         return None
-    leaf = _leaf(gateway.service, agent, links if has_tls else None, answers)
-    collector = Upstreams(answers, agent.datacenter, trust.domain, shares_routes=True)
+    leaf = _leaf(gateway.service, agent, links if has_tls else None, inputs)
+    collector = Upstreams(inputs, agent.datacenter, trust.domain, shares_routes=True)
     upstreams, served = {}, []
     for link in links:
-        with answers.section(f"the service {link.service.name}") as section:
+        with inputs.section(f"the service {link.service.name}") as section:
             section.value = collector.collect(Upstream(destination_name=link.service.name))
         upstream = section.value
         # `*` stands for the services that speak the listener's protocol.
@@ -45,7 +45,10 @@ def ingress_gateway_snapshot(
 
 
 def _leaf(
-    gateway: str, agent: Surroundings, links: Iterable[GatewayService] | None, answers: Answers
+    gateway: str,
+    agent: ProxyEnvironment,
+    links: Iterable[GatewayService] | None,
+    inputs: ProxyInputs,
 ) -> Leaf | None:
     """Returns the certificate for the hosts of `links`, which are None if the listeners have no TLS.
 
@@ -54,29 +57,31 @@ def _leaf(
     zones = [zone for domain in agent.domains for zone in (domain, f"{agent.datacenter}.{domain}")]
     usual = [] if links is None else sorted(f"*.ingress.{zone}" for zone in zones)
     hosts = sorted({host.partition(":")[0] for link in links or () for host in link.hosts or ()})
-    with answers.section(f"the certificate of {gateway}") as section:
+    with inputs.section(f"the certificate of {gateway}") as section:
         for wanted in ([*usual, *hosts], usual):
-            names = _certifiable(wanted, gateway, agent.domains[0], answers)
-            section.value = answers.get(questions.leaf, gateway, names)
-            if section.value is not None or answers.is_waiting:
+            names = _certifiable(wanted, gateway, agent.domains[0], inputs)
+            section.value = inputs.get(fetch.leaf, gateway, names)
+            if section.value is not None or inputs.is_waiting:
                 break
     leaf: Leaf | None = section.value
     return leaf
 
 
-def _certifiable(hosts: list[str], gateway: str, domain: str, answers: Answers) -> tuple[str, ...]:
+def _certifiable(
+    hosts: list[str], gateway: str, domain: str, inputs: ProxyInputs
+) -> tuple[str, ...]:
     """Returns the names that the CA signs. One invalid name would make it refuse all of them."""
     names = []
     for host in hosts:
         try:
             names.append(leaf_dns_name(host, domain.lower(), gateway, is_ingress_host=True))
         except LeafNameError:
-            answers.leave_out(
+            inputs.leave_out(
                 f"the name {host!r} in the certificate",
                 "it is malformed or could name a server, so correct Hosts in the ingress-gateway entry",
             )
     if len(names) > NAMES_MAX:
-        answers.leave_out(
+        inputs.leave_out(
             f"each name from {names[NAMES_MAX]!r} on",
             f"a certificate has at most {NAMES_MAX} names, so use wildcards in Hosts",
         )

@@ -1,4 +1,4 @@
-"""What a mesh gateway has to know, collected from its registration and from the servers.
+"""Collects the snapshot of a mesh gateway from its registration and from the servers.
 
 Decides what the reference decides in agent/proxycfg/state.go. Unlike there, server traffic goes only to
 gateways that expose their servers.
@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from proconsul.agent.proxies import questions
-from proconsul.agent.proxies.answers import Answers
+from proconsul.agent.proxies import fetch
+from proconsul.agent.proxies.environment import ProxyEnvironment
+from proconsul.agent.proxies.inputs import ProxyInputs
 from proconsul.agent.proxies.mesh_instances import Group, mesh_instances
-from proconsul.agent.proxies.surroundings import Surroundings
 from proconsul.domain.catalog import TERMINATING_GATEWAY, CheckServiceNode, NodeService
 from proconsul.domain.config_entries.kinds import ServiceResolverSubset
 from proconsul.domain.discovery_chain.graph import NO_RESOLVER
@@ -31,12 +31,12 @@ _ALL = ServiceResolverSubset()
 
 
 def mesh_gateway_snapshot(
-    gateway: NodeService, agent: Surroundings, answers: Answers
+    gateway: NodeService, agent: ProxyEnvironment, inputs: ProxyInputs
 ) -> Steps[MeshGatewaySnapshot | None]:
-    """Returns None while an answer is missing. Equal answers give equal snapshots, in any order."""
-    trust, servers = answers.get(questions.trust), answers.get(questions.servers)
-    datacenters = answers.get(questions.remote_datacenters)
-    services = yield from _local_services(answers, agent.datacenter)
+    """Returns None while a result is missing. Equal results give equal snapshots, in any order."""
+    trust, servers = inputs.get(fetch.trust), inputs.get(fetch.servers)
+    datacenters = inputs.get(fetch.remote_datacenters)
+    services = yield from _local_services(inputs, agent.datacenter)
     if trust is None or servers is None or datacenters is None:
         return None
     timeout_s = Settings(gateway.proxy.config).seconds("connect_timeout_ms")
@@ -54,9 +54,9 @@ def mesh_gateway_snapshot(
     )
 
 
-def _local_services(answers: Answers, datacenter: str) -> Steps[list[LocalService]]:
-    resolvers, services = answers.get(questions.resolvers) or {}, []
-    by_service = _groups_by_service(answers)
+def _local_services(inputs: ProxyInputs, datacenter: str) -> Steps[list[LocalService]]:
+    resolvers, services = inputs.get(fetch.resolvers) or {}, []
+    by_service = _groups_by_service(inputs)
     for name in sorted(by_service):
         groups, resolver = by_service[name], resolvers.get(name, NO_RESOLVER)
         timeout_s = resolver.connect_timeout_ns / 1e9
@@ -71,8 +71,8 @@ def _local_services(answers: Answers, datacenter: str) -> Steps[list[LocalServic
                 # As in sidecars, terminating gateways of a failing service are the last resort.
                 if gateways and any(endpoint.healthy for endpoint in endpoints):
                     section = f"the subset {label!r} of {name}"
-                    behind = answers.get_section(
-                        section, questions.instances, name, datacenter, subset, False
+                    behind = inputs.get_section(
+                        section, fetch.instances, name, datacenter, subset, False
                     )
                     gateways = gateways if behind is None or behind.is_healthy else ()
                 endpoints += gateways
@@ -81,16 +81,16 @@ def _local_services(answers: Answers, datacenter: str) -> Steps[list[LocalServic
     return services
 
 
-def _groups_by_service(answers: Answers) -> dict[str, list[Group]]:
-    """Returns the instances that answer for each service, by its name in lower case."""
+def _groups_by_service(inputs: ProxyInputs) -> dict[str, list[Group]]:
+    """Returns the instances that accept calls for each service, by its name in lower case."""
     found: dict[str, list[Group]] = {}
-    for name, registered in (answers.get(mesh_instances) or {}).items():
+    for name, registered in (inputs.get(mesh_instances) or {}).items():
         for group in registered.groups:
             if group.target:
                 found.setdefault(group.target, []).append(group)
             elif name and group.rows[0].service.kind == TERMINATING_GATEWAY:
-                links = answers.get_section(
-                    f"the gateway {name}", questions.linked_services, name, TERMINATING_GATEWAY
+                links = inputs.get_section(
+                    f"the gateway {name}", fetch.linked_services, name, TERMINATING_GATEWAY
                 )
                 for link in links or ():
                     found.setdefault(go_lower(link.service.name), []).append(group)

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 
 from msgspec import Struct
 
-from proconsul.agent.proxies.queries import Query
+from proconsul.agent.proxies.queries import ProxyQuery
 from proconsul.domain import catalog
 from proconsul.domain.options import ServiceDumpRequest
 from proconsul.envoy.endpoints import Endpoint
@@ -22,7 +22,7 @@ from proconsul.runtime.scheduler import run_steps
 from proconsul.util.steps import Steps
 
 PAUSE_PER_SERVICE_S = 20e-6
-"""An answer costs the server time for every service. The pause limits its share while the catalog is busy."""
+"""A result costs the server time for every service. The pause limits its share while the catalog is busy."""
 _IN_MESH = (
     f'Service.Kind == "{catalog.CONNECT_PROXY}" or Service.Connect.Native == true'
     f' or Service.Kind == "{catalog.TERMINATING_GATEWAY}"'
@@ -30,7 +30,7 @@ _IN_MESH = (
 
 
 class Group(Struct, frozen=True):
-    """Instances that answer for the same service. `target` is "" for terminating gateways."""
+    """Instances that accept calls for the same service. `target` is "" for terminating gateways."""
 
     target: str
     rows: list[catalog.CheckServiceNode]
@@ -44,28 +44,28 @@ class Registered(Struct, frozen=True):
     groups: list[Group]
 
 
-async def mesh_instances(query: Query) -> Mapping[str, Registered]:
+async def mesh_instances(query: ProxyQuery) -> Mapping[str, Registered]:
     """Waits for a change. Returns all proxies, native services and terminating gateways by their names."""
     known: Mapping[str, Registered] = query.value or {}
     await asyncio.sleep(len(known) * PAUSE_PER_SERVICE_S)
     while True:
         since = query.index
         request = ServiceDumpRequest(filter=_IN_MESH, mesh_since=since)
-        answer = await query.next(methods.INTERNAL_SERVICE_DUMP, request)
+        response = await query.next(methods.INTERNAL_SERVICE_DUMP, request)
         # Unless the index has risen, equal versions may stand for other rows.
-        is_usable = answer.versions is None or not since or answer.index > since
-        if is_usable and (merged := await run_steps(_merged(known, answer))) is not None:
+        is_usable = response.versions is None or not since or response.index > since
+        if is_usable and (merged := await run_steps(_merge(known, response))) is not None:
             return merged
-        query.index = 0  # a snapshot was restored, or the token's rights have changed
+        query.index = 0  # a snapshot was restored, or the token's permissions have changed
 
 
-def _merged(
-    known: Mapping[str, Registered], answer: catalog.ServiceDump
+def _merge(
+    known: Mapping[str, Registered], response: catalog.ServiceDump
 ) -> Steps[dict[str, Registered] | None]:
-    """Returns None if the answer leaves out a service whose version we do not have."""
-    versions, merged = answer.versions or {}, {}
+    """Returns None if the result leaves out a service whose version we do not have."""
+    versions, merged = response.versions or {}, {}
     changed: dict[str, dict[str, list[catalog.CheckServiceNode]]] = {}
-    for row in answer.nodes or ():
+    for row in response.nodes or ():
         by_target = changed.setdefault(row.service.service, {})
         by_target.setdefault(catalog.connect_target(row.service), []).append(row)
     for name, by_target in changed.items():

@@ -1,7 +1,7 @@
-"""Keeps the answers to the questions of all proxies up to date.
+"""Keeps the inputs of all proxies up to date.
 
-Proxies that ask the same question with the same token share one query. If the servers fail, the last answer
-stays in use, since proxies must survive their servers. `questions` has the questions themselves.
+Proxies that fetch the same data with the same token share one query. If the servers fail, the last result
+stays in use, since proxies must survive their servers. `fetch` has the requests themselves.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ WAIT_NS = 600_000_000_000
 RETRY_S_MIN, RETRY_S_MAX = 0.1, QUERY_RETRY_S
 FAILURES_MAX = 3
 """A warning is logged after this many failures in a row."""
-PATIENCE_S = 1.0
-"""How long a proxy waits for a first answer that it can do without."""
+OPTIONAL_TIMEOUT_S = 1.0
+"""How long a proxy waits for a first result that it can do without."""
 REFUSALS_MAX = 6
 """Proxies go on without a query that has failed this often in a row (3 s) although the servers work."""
 _OUTAGES = (
@@ -54,15 +54,15 @@ _OUTAGES = (
 """These errors say nothing about the query itself, since all others of its kind get them, too."""
 
 
-class Key(Struct, frozen=True, cache_hash=True):
-    """`question(query, *arguments)` waits for a new answer and returns it."""
+class QueryKey(Struct, frozen=True, cache_hash=True):
+    """`fetch(query, *arguments)` waits for a new result and returns it."""
 
-    question: Callable[..., Awaitable[Any]]
+    fetch: Callable[..., Awaitable[Any]]
     arguments: tuple[Hashable, ...]
     token: str
 
 
-class Queries:
+class ProxyQueries:
     """The running queries of an agent. Each lives as long as somebody listens to it."""
 
     def __init__(
@@ -74,21 +74,21 @@ class Queries:
     ) -> None:
         self.datacenter, self.caller, self.leaves = (datacenter, caller, leaves)
         self._scope = scope
-        self._running: dict[Key, tuple[Query, asyncio.Task[None]]] = {}
+        self._running: dict[QueryKey, tuple[ProxyQuery, asyncio.Task[None]]] = {}
 
-    def listen(self, key: Key, changed: asyncio.Event) -> Query:
+    def listen(self, key: QueryKey, changed: asyncio.Event) -> ProxyQuery:
         """Returns the query, which sets `changed` from now on. Starts it if necessary."""
         if key not in self._running:
-            query = Query(self, key.token)
+            query = ProxyQuery(self, key.token)
             # In a context of its own, because it belongs to no client and has no budget of time.
-            name = f"watch {key.question.__name__}"
+            name = f"watch {key.fetch.__name__}"
             task = Context().run(self._scope.supervise, name, lambda: throttle(query.run(key)))
             self._running[key] = (query, task)
         query = self._running[key][0]
         query.listeners.add(changed)
         return query
 
-    def leave(self, key: Key, changed: asyncio.Event) -> None:
+    def leave(self, key: QueryKey, changed: asyncio.Event) -> None:
         """Reverts `listen`."""
         query, task = self._running[key]
         query.listeners.discard(changed)
@@ -97,31 +97,31 @@ class Queries:
             del self._running[key]
 
 
-class Query:
-    """One question, which is asked again and again."""
+class ProxyQuery:
+    """One blocking query, which is repeated."""
 
-    def __init__(self, queries: Queries, token: str) -> None:
+    def __init__(self, queries: ProxyQueries, token: str) -> None:
         self.datacenter, self.leaves, self.token = queries.datacenter, queries.leaves, token
         self._caller, self._tests_token = queries.caller, True
         self._failures = self._refusals = 0
         self.listeners: set[asyncio.Event] = set()
         self.value: Any = None
-        """The newest answer; None before the first."""
+        """The newest result; None before the first."""
         self.index = 0
-        """The index of the newest answer; 0 if the next request must not block."""
+        """The index of the newest result; 0 if the next request must not block."""
         self.is_settled = False
-        """True once proxies should not wait for the first answer any more."""
+        """True once proxies should not wait for the first result any more."""
         self.is_token_unknown = False
         """True if the last request failed because its token does not exist."""
 
-    async def run(self, key: Key) -> None:
-        """Asks until it is cancelled."""
+    async def run(self, key: QueryKey) -> None:
+        """Fetches until it is cancelled."""
         delay_s, self.index = RETRY_S_MIN, 0
         while True:
             try:
-                value = await key.question(self, *key.arguments)
+                value = await key.fetch(self, *key.arguments)
             except Exception as error:
-                self._failed(key, error)
+                self._note_failure(key, error)
                 if not isinstance(error, ProconsulError | TimeoutError):
                     raise  # the supervisor logs it, and starts the query again
                 await asyncio.sleep(delay_s)
@@ -134,7 +134,7 @@ class Query:
                 self._announce()
 
     async def call(self, method: Method[QueryT, ResponseT], request: QueryT) -> ResponseT:
-        """Returns the answer to a read with the proxy's token. Raises the errors of the call."""
+        """Returns the result to a read with the proxy's token. Raises the errors of the call."""
         datacenter = getattr(request, "datacenter", "") or self.datacenter
         # Other datacenters never know a local token, and a prepared query may have a token of its own.
         self._tests_token = (
@@ -151,25 +151,25 @@ class Query:
         blocking = replace(
             request, min_query_index=self.index, max_query_time_ns=WAIT_NS, allow_stale=allow_stale
         )
-        answer = await self.call(method, blocking)
-        if not answer.index:  # servers return 0 at once if the token may not see a service
+        response = await self.call(method, blocking)
+        if not response.index:  # servers return 0 immediately if the token may not see a service
             await asyncio.sleep(RETRY_S_MAX if self.index else 0)
-        self.index = max(answer.index, 1)
-        return answer
+        self.index = max(response.index, 1)
+        return response
 
     def make_optional(self) -> None:
-        """Lets proxies go on if the first answer does not come soon."""
+        """Lets proxies go on if the first result does not come soon."""
         if not self.is_settled:
-            asyncio.get_running_loop().call_later(PATIENCE_S, self._settle)
+            asyncio.get_running_loop().call_later(OPTIONAL_TIMEOUT_S, self._settle)
 
-    def _failed(self, key: Key, error: Exception) -> None:
+    def _note_failure(self, key: QueryKey, error: Exception) -> None:
         self._failures, self.index = self._failures + 1, 0
         self._refusals = 0 if _is_outage(error) else self._refusals + 1
         is_denied = errors.is_permission_denied(error)
         log.log(
             logging.WARNING if self._failures == FAILURES_MAX else logging.DEBUG,
             "a query for proxies fails, and is repeated: query=%s about=%s error=%s%s",
-            key.question.__name__,
+            key.fetch.__name__,
             ",".join(argument for argument in key.arguments if isinstance(argument, str)),
             error,
             " (register the proxy with a token that allows this)" if is_denied else "",

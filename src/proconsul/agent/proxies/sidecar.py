@@ -1,11 +1,11 @@
-"""What a sidecar has to know, collected from its registration and from the servers."""
+"""Collects the snapshot of a sidecar from its registration and from the servers."""
 
 from __future__ import annotations
 
-from proconsul.agent.proxies import questions
-from proconsul.agent.proxies.answers import Answers
+from proconsul.agent.proxies import fetch
+from proconsul.agent.proxies.environment import ProxyEnvironment
+from proconsul.agent.proxies.inputs import ProxyInputs
 from proconsul.agent.proxies.overrides import PREPARED_QUERY
-from proconsul.agent.proxies.surroundings import Surroundings
 from proconsul.agent.proxies.upstreams import Upstreams
 from proconsul.domain.catalog import NodeService, Upstream
 from proconsul.envoy.endpoints import Endpoint
@@ -20,20 +20,20 @@ LOOPBACK = "127.0.0.1"
 
 
 def sidecar_snapshot(
-    sidecar: NodeService, agent: Surroundings, answers: Answers
+    sidecar: NodeService, agent: ProxyEnvironment, inputs: ProxyInputs
 ) -> Steps[SidecarSnapshot | None]:
     """Returns None while the certificates or the intentions are missing."""
     proxy, settings = sidecar.proxy, Settings(sidecar.proxy.config)
     service = proxy.destination_service_name
-    if (trust := answers.get(questions.trust)) is None:
+    if (trust := inputs.get(fetch.trust)) is None:
         return None
-    leaf = answers.get_section(f"the certificate of {service}", questions.leaf, service, ())
-    access = answers.get(questions.access, service, agent.default_allows)
-    protocol = settings.text("protocol").lower() or answers.get(questions.protocol, service)
-    collector, upstreams = Upstreams(answers, agent.datacenter, trust.domain), []
+    leaf = inputs.get_section(f"the certificate of {service}", fetch.leaf, service, ())
+    access = inputs.get(fetch.access, service, agent.default_allows)
+    protocol = settings.text("protocol").lower() or inputs.get(fetch.protocol, service)
+    collector, upstreams = Upstreams(inputs, agent.datacenter, trust.domain), []
     for wanted in proxy.upstreams or ():
         bind = _bind_of(wanted)
-        with answers.section(bind.listener) as upstream:
+        with inputs.section(bind.listener) as upstream:
             upstream.value = collector.collect(wanted, proxy.mesh_gateway.mode)
         if upstream.value is not None:
             upstreams.append((bind, upstream.value))

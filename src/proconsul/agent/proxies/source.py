@@ -13,12 +13,12 @@ from typing import Any
 
 from msgspec import msgpack
 
-from proconsul.agent.proxies.answers import Answers
+from proconsul.agent.proxies.environment import ProxyEnvironment
 from proconsul.agent.proxies.ingress_gateway import ingress_gateway_snapshot
+from proconsul.agent.proxies.inputs import ProxyInputs
 from proconsul.agent.proxies.mesh_gateway import mesh_gateway_snapshot
-from proconsul.agent.proxies.queries import Queries
+from proconsul.agent.proxies.queries import ProxyQueries
 from proconsul.agent.proxies.sidecar import sidecar_snapshot
-from proconsul.agent.proxies.surroundings import Surroundings
 from proconsul.agent.proxies.terminating_gateway import terminating_gateway_snapshot
 from proconsul.agent.services.local import LocalState
 from proconsul.domain.acl.authorizer import Authorizer
@@ -45,28 +45,28 @@ from proconsul.util.steps import Steps
 log = logging.getLogger("proconsul.proxycfg")
 
 PAUSE_S = 0.005
-"""The least time between two snapshots of a proxy. Answers that come meanwhile make one snapshot."""
+"""The least time between two snapshots of a proxy. Results that come meanwhile make one snapshot."""
 SMALL_SNAPSHOT_BYTES = 16 * 1024
 """The resources of a larger snapshot are built on a thread. It has hundreds of endpoints or intentions."""
-RIGHTS_S = 300.0
+TOKEN_RECHECK_S = 300.0
 """A token is checked again after this time even if nothing changes: it may have been revoked."""
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
+class ProxyKind:
     """How proxies of one kind are configured."""
 
-    snapshot: Callable[[NodeService, Surroundings, Answers], Steps[Any]]
+    snapshot: Callable[[NodeService, ProxyEnvironment, ProxyInputs], Steps[Any]]
     """Collects all that the configuration depends on into one value, or None if something is missing."""
     resources: Callable[[Any, Assembly], ResourceSet]
     """Builds Envoy's resources from such a value. It is pure, because it may run on a thread."""
 
 
-KINDS: Mapping[str, Kind] = {
-    CONNECT_PROXY: Kind(sidecar_snapshot, sidecar_resources),
-    INGRESS_GATEWAY: Kind(ingress_gateway_snapshot, ingress_gateway_resources),
-    TERMINATING_GATEWAY: Kind(terminating_gateway_snapshot, terminating_gateway_resources),
-    MESH_GATEWAY: Kind(mesh_gateway_snapshot, mesh_gateway_resources),
+KINDS: Mapping[str, ProxyKind] = {
+    CONNECT_PROXY: ProxyKind(sidecar_snapshot, sidecar_resources),
+    INGRESS_GATEWAY: ProxyKind(ingress_gateway_snapshot, ingress_gateway_resources),
+    TERMINATING_GATEWAY: ProxyKind(terminating_gateway_snapshot, terminating_gateway_resources),
+    MESH_GATEWAY: ProxyKind(mesh_gateway_snapshot, mesh_gateway_resources),
 }
 
 
@@ -110,62 +110,62 @@ class _ReadingToken:
             "register the proxy with a valid token",
             self._proxy_id,
         )
-        self._unknown, self._retry_at = registered, self._clock() + RIGHTS_S
+        self._unknown, self._retry_at = registered, self._clock() + TOKEN_RECHECK_S
         return True
 
 
 class ProxySource:
-    """Computes what each proxy of this agent is told."""
+    """Computes the configuration of each proxy of this agent."""
 
     def __init__(
         self,
-        surroundings: Surroundings,
-        queries: Queries,
+        environment: ProxyEnvironment,
+        queries: ProxyQueries,
         state: LocalState,
         default_token: Callable[[], str],
         authorizer: Callable[[str], Awaitable[Authorizer]],
     ) -> None:
         """`default_token` reads for proxies that were registered without a token. `authorizer` says what
         the token that an Envoy shows may do."""
-        self._surroundings, self._queries, self._state = surroundings, queries, state
+        self._environment, self._queries, self._state = environment, queries, state
         self._default_token, self._authorizer = default_token, authorizer
         self._shared = SharedParts()
 
     async def watch(self, proxy_id: str, token: str) -> AsyncGenerator[ResourceSet, None]:
         """Gives the proxy's resources as soon as all of them are known, and whenever they change.
 
-        Raises `UnknownProxyError` or `ProxyDeniedError`, at once or whenever it becomes true.
+        Raises `UnknownProxyError` or `ProxyDeniedError`, immediately or whenever it becomes true.
         """
-        answers, assembly = Answers(self._queries), Assembly(self._shared)
-        unsubscribe = self._state.subscribe(answers.changed.set)
+        inputs, assembly = ProxyInputs(self._queries), Assembly(self._shared)
+        unsubscribe = self._state.subscribe(inputs.changed.set)
         last, resources, logged = None, ResourceSet(), set[str]()
         reading = _ReadingToken(proxy_id, token or self._default_token())
         try:
             while True:
-                answers.changed.clear()
-                proxy = await self._permitted(proxy_id, token)
+                inputs.changed.clear()
+                proxy = await self._authorize(proxy_id, token)
                 kind = KINDS[proxy.kind]
                 registered = self._state.service_token(proxy_id) or self._default_token()
-                collecting = kind.snapshot(proxy, self._surroundings, answers)
-                snapshot = await run_steps(answers.compute(reading.token(registered), collecting))
-                if answers.is_token_unknown and reading.replace(registered):
+                collecting = kind.snapshot(proxy, self._environment, inputs)
+                snapshot = await run_steps(inputs.compute(reading.token(registered), collecting))
+                if inputs.is_token_unknown and reading.replace(registered):
                     continue
                 if snapshot is not None and snapshot != last:
                     last, resources = snapshot, await _build(proxy, snapshot, assembly)
                     yield resources
-                problems = {*answers.problems, *resources.problems}
+                problems = {*inputs.problems, *resources.problems}
                 for problem in problems - logged:
                     log.error("proxy %s: %s", proxy_id, problem)
                 logged = problems
-                await self._next_change(answers.changed)
+                await self._next_change(inputs.changed)
         finally:
             unsubscribe()
-            answers.close()
+            inputs.close()
 
     async def _next_change(self, changed: asyncio.Event) -> None:
         """Waits until a proxy has to be looked at again."""
         loop = asyncio.get_running_loop()
-        earliest, recheck = loop.time() + PAUSE_S, loop.call_later(RIGHTS_S, changed.set)
+        earliest, recheck = loop.time() + PAUSE_S, loop.call_later(TOKEN_RECHECK_S, changed.set)
         try:
             await changed.wait()
         finally:
@@ -174,7 +174,7 @@ class ProxySource:
             await asyncio.sleep(pause_s)
         await checkpoint()
 
-    async def _permitted(self, proxy_id: str, token: str) -> NodeService:
+    async def _authorize(self, proxy_id: str, token: str) -> NodeService:
         """Returns the proxy if the token may act for its service.
 
         A token that may register no service at all does not learn which proxies exist.

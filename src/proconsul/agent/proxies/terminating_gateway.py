@@ -1,10 +1,10 @@
-"""What a terminating gateway has to know, collected from its registration and from the servers."""
+"""Collects the snapshot of a terminating gateway from its registration and from the servers."""
 
 from __future__ import annotations
 
-from proconsul.agent.proxies import questions
-from proconsul.agent.proxies.answers import Answers
-from proconsul.agent.proxies.surroundings import Surroundings
+from proconsul.agent.proxies import fetch
+from proconsul.agent.proxies.environment import ProxyEnvironment
+from proconsul.agent.proxies.inputs import ProxyInputs
 from proconsul.domain.catalog import TERMINATING_GATEWAY, NodeService
 from proconsul.domain.config_entries.kinds import ServiceResolverConfigEntry, ServiceResolverSubset
 from proconsul.domain.discovery_chain.graph import NO_RESOLVER
@@ -18,18 +18,18 @@ from proconsul.util.steps import Steps
 
 
 def terminating_gateway_snapshot(
-    gateway: NodeService, agent: Surroundings, answers: Answers
+    gateway: NodeService, agent: ProxyEnvironment, inputs: ProxyInputs
 ) -> Steps[TerminatingGatewaySnapshot | None]:
     """Returns None while the roots or the gateway's config entry are not known."""
-    trust, resolvers = answers.get(questions.trust), answers.get(questions.resolvers) or {}
-    links = answers.get(questions.linked_services, gateway.service, TERMINATING_GATEWAY)
+    trust, resolvers = inputs.get(fetch.trust), inputs.get(fetch.resolvers) or {}
+    links = inputs.get(fetch.linked_services, gateway.service, TERMINATING_GATEWAY)
     if trust is None or links is None:
         return None
     timeout_s = Settings(gateway.proxy.config).seconds("connect_timeout_ms") or CONNECT_TIMEOUT_S
     services = []
     for link in links:
         resolver = resolvers.get(go_lower(link.service.name), NO_RESOLVER)
-        if service := _service(link, resolver, timeout_s, agent, answers):
+        if service := _service(link, resolver, timeout_s, agent, inputs):
             services.append(service)
         yield
     return TerminatingGatewaySnapshot(
@@ -41,20 +41,18 @@ def _service(
     link: GatewayService,
     resolver: ServiceResolverConfigEntry,
     timeout_s: float,
-    agent: Surroundings,
-    answers: Answers,
+    agent: ProxyEnvironment,
+    inputs: ProxyInputs,
 ) -> ExternalService | None:
     """Returns None while the service has no certificate, or the gateway's token may not act for it."""
     name, subsets = link.service.name, {}
-    leaf = answers.get_section(f"the certificate of {name}", questions.leaf, name, ())
-    protocol = answers.get_section(f"the protocol of {name}", questions.protocol, name)
-    access = answers.get_section(
-        f"the access to {name}", questions.access, name, agent.default_allows
-    )
+    leaf = inputs.get_section(f"the certificate of {name}", fetch.leaf, name, ())
+    protocol = inputs.get_section(f"the protocol of {name}", fetch.protocol, name)
+    access = inputs.get_section(f"the access to {name}", fetch.access, name, agent.default_allows)
     for label, subset in {"": ServiceResolverSubset(), **(resolver.subsets or {})}.items():
-        found = answers.get_section(
+        found = inputs.get_section(
             f"the subset {label!r} of {name}",
-            questions.instances,
+            fetch.instances,
             name,
             agent.datacenter,
             subset,

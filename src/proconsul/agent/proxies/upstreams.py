@@ -6,8 +6,8 @@ from functools import lru_cache
 
 from msgspec.structs import replace
 
-from proconsul.agent.proxies import questions
-from proconsul.agent.proxies.answers import Answers
+from proconsul.agent.proxies import fetch
+from proconsul.agent.proxies.inputs import ProxyInputs
 from proconsul.agent.proxies.overrides import PREPARED_QUERY, overrides_of
 from proconsul.domain import catalog
 from proconsul.domain.discovery_chain import types as chains
@@ -17,37 +17,42 @@ from proconsul.domain.mesh_rules import first_gateways, gateway_mode_entries
 from proconsul.domain.spiffe import DEFAULT_NAMESPACE, ServiceId
 from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.names import service_sni
-from proconsul.envoy.upstreams import Target, Upstream
+from proconsul.envoy.upstreams import ResolvedUpstream, UpstreamTarget
 
 
 class Upstreams:
     """The upstreams of one proxy in `datacenter`."""
 
     def __init__(
-        self, answers: Answers, datacenter: str, trust_domain: str, *, shares_routes: bool = False
+        self,
+        inputs: ProxyInputs,
+        datacenter: str,
+        trust_domain: str,
+        *,
+        shares_routes: bool = False,
     ) -> None:
         """`shares_routes` is True if the routes of several upstreams are in one resource of Envoy."""
         self._shares_routes = shares_routes
-        self._answers, self._datacenter, self._trust_domain = answers, datacenter, trust_domain
+        self._inputs, self._datacenter, self._trust_domain = inputs, datacenter, trust_domain
         self._owners: dict[str, str] = {}
         """The service that each cluster leads to, by the cluster's name."""
         self._query_overrides: dict[str, DiscoveryChainRequest] = {}
         """The settings of the first upstream for each prepared query, by the name of its cluster."""
 
-    def collect(self, wanted: catalog.Upstream, default_mode: str = "") -> Upstream | None:
+    def collect(self, wanted: catalog.Upstream, default_mode: str = "") -> ResolvedUpstream | None:
         """Returns None while its chain is not known. `default_mode` is the proxy's gateway mode."""
         overrides = overrides_of(wanted, self._datacenter, default_mode)
         if wanted.destination_type == PREPARED_QUERY:
             return self._of_query(wanted, overrides)
-        chain = self._answers.get(
-            questions.chain, wanted.destination_name, overrides, self._shares_routes
+        chain = self._inputs.get(
+            fetch.chain, wanted.destination_name, overrides, self._shares_routes
         )
         if chain is None:
             return None
         targets, renamed = {}, {}
         for key, target in (chain.targets or {}).items():
-            found = self._answers.get(
-                questions.instances, target.service, target.datacenter, target.subset, True
+            found = self._inputs.get(
+                fetch.instances, target.service, target.datacenter, target.subset, True
             )
             targets[key] = self._checked_target(target, found)
             # The service `v1.db` has the name of the subset `v1` of `db`, and must not get its calls.
@@ -55,9 +60,11 @@ class Upstreams:
                 renamed[key] = replace(target, name=f"{target.name}~{target.service}")
         if renamed:
             chain = replace(chain, targets={**(chain.targets or {}), **renamed})
-        return Upstream(chain, targets, wanted.config)
+        return ResolvedUpstream(chain, targets, wanted.config)
 
-    def _of_query(self, wanted: catalog.Upstream, overrides: DiscoveryChainRequest) -> Upstream:
+    def _of_query(
+        self, wanted: catalog.Upstream, overrides: DiscoveryChainRequest
+    ) -> ResolvedUpstream:
         """A prepared query becomes a chain with one target, in the datacenter that has answered."""
         name, datacenter = wanted.destination_name, overrides.evaluate_in_datacenter
         cluster = f"{name}.{DEFAULT_NAMESPACE}.{datacenter}.query.{self._trust_domain}"
@@ -77,32 +84,32 @@ class Upstreams:
             nodes={name: chains.DiscoveryGraphNode(chains.RESOLVER, name, resolver=resolver)},
             targets={name: target},
         )
-        if (found := self._answers.get(questions.prepared_query, name, datacenter)) is not None:
+        if (found := self._inputs.get(fetch.prepared_query, name, datacenter)) is not None:
             target = chains.DiscoveryTarget(
                 service=found.service,
                 datacenter=found.datacenter,
                 mesh_gateway=catalog.MeshGatewayConfig(mode or self._configured_mode(found)),
                 sni=service_sni(found.service, found.datacenter, self._trust_domain),
             )
-        return Upstream(chain, {name: self._target(target, found)}, wanted.config)
+        return ResolvedUpstream(chain, {name: self._target(target, found)}, wanted.config)
 
-    def _configured_mode(self, found: questions.Instances) -> str:
+    def _configured_mode(self, found: fetch.Instances) -> str:
         """Returns the gateway mode that config entries set for the result of a prepared query."""
         if found.datacenter == self._datacenter:
             return ""
         entries = gateway_mode_entries(found.service)
-        modes = (self._answers.get(questions.gateway_mode, kind, name) for kind, name in entries)
+        modes = (self._inputs.get(fetch.gateway_mode, kind, name) for kind, name in entries)
         return next(filter(None, modes), "")
 
     def _checked_target(
-        self, target: chains.DiscoveryTarget, found: questions.Instances | None
-    ) -> Target:
+        self, target: chains.DiscoveryTarget, found: fetch.Instances | None
+    ) -> UpstreamTarget:
         """Returns a target whose terminating gateways are only as healthy as the service behind them."""
         unchecked = self._target(target, found)
         if found is None or not found.terminating:
             return unchecked
-        behind = self._answers.get(
-            questions.instances, target.service, target.datacenter, target.subset, False
+        behind = self._inputs.get(
+            fetch.instances, target.service, target.datacenter, target.subset, False
         )
         if behind is None or behind.is_healthy:
             return unchecked
@@ -113,28 +120,30 @@ class Upstreams:
         checked = self._target(target, replace(found, endpoints=endpoints))
         return replace(checked, last_resort=unchecked)
 
-    def _target(self, target: chains.DiscoveryTarget, found: questions.Instances | None) -> Target:
+    def _target(
+        self, target: chains.DiscoveryTarget, found: fetch.Instances | None
+    ) -> UpstreamTarget:
         datacenter, through = target.datacenter, first_gateways(target, self._datacenter)
         identity = (
             "" if target.external else _identity(self._trust_domain, datacenter, target.service)
         )
         if not through:
             is_routed = target.external or bool(found and found.terminating)
-            return Target(
+            return UpstreamTarget(
                 datacenter, target.sni, identity, found.endpoints if found else None, is_routed
             )
         gateways = self._gateways(through)
         # If only the servers of a datacenter are silent, its services may still work, so they are tried.
         if gateways and found is not None and not found.is_healthy:
             gateways = tuple(replace(gateway, healthy=False) for gateway in gateways)
-        return Target(datacenter, target.sni, identity, gateways, is_routed_by_sni=True)
+        return UpstreamTarget(datacenter, target.sni, identity, gateways, is_routed_by_sni=True)
 
     def _gateways(self, datacenter: str) -> tuple[Endpoint, ...] | None:
         if datacenter != self._datacenter:
-            remote = (self._answers.get(questions.remote_datacenters) or {}).get(datacenter)
+            remote = (self._inputs.get(fetch.remote_datacenters) or {}).get(datacenter)
             if remote is not None:
                 return remote.gateways
-        return self._answers.get(questions.mesh_gateways, datacenter)
+        return self._inputs.get(fetch.mesh_gateways, datacenter)
 
 
 @lru_cache(maxsize=1024)  # every snapshot needs it for every target

@@ -1,7 +1,7 @@
-"""The servers' answers from which a call is judged.
+"""The servers' responses from which a call is evaluated.
 
-The judge reads them here. A question without an answer is noted in `missing`, and the collector asks it
-before it runs the judge again. The requests are those that `agent/proxies/questions.py` makes for Envoy.
+`diagnose` reads them here. A request without a response is noted in `missing`, and the collector sends it
+before it runs `diagnose` again. The requests are those that `agent/proxies/fetch.py` makes for Envoy.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from proconsul.domain.options import DCSpecificRequest, ServiceSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method, RequestT
 
-CATALOG_RIGHTS = "service:read and node:read on all names"
+CATALOG_PERMISSIONS = "service:read and node:read on all names"
 
 
 class Call(NamedTuple):
@@ -32,18 +32,21 @@ class Call(NamedTuple):
 
 
 class Fact(NamedTuple):
-    """An answer, or the error that came instead. `answer` is None exactly if there is an error."""
+    """A response, or the error that came instead. `response` is None exactly if there is an error."""
 
-    answer: Any = None
+    response: Any = None
     error: str = ""
 
-    def unanswered(self, hop: Hop, rights: str = CATALOG_RIGHTS) -> Hop:
-        """Returns the hop that cannot be judged without this answer, for which `rights` are needed."""
+    def unknown_hop(self, hop: Hop, permissions: str = CATALOG_PERMISSIONS) -> Hop:
+        """Returns the hop that cannot be evaluated without this response, for which `permissions` are
+        needed."""
         if PERMISSION_DENIED in self.error or ACL_NOT_FOUND in self.error:
-            return _denied(hop, f"The servers refuse the token: {shortened(self.error)}", rights)
+            return _denied(
+                hop, f"The servers refuse the token: {shortened(self.error)}", permissions
+            )
         return hop.unknown(
             "no-answer",
-            f"The question to {hop.datacenter} failed: {shortened(self.error)}",
+            f"The request to {hop.datacenter} failed: {shortened(self.error)}",
             "`proconsul federation status` lists the datacenters, and explains connections that fail.",
         )
 
@@ -54,23 +57,23 @@ class Facts:
 
     call: Call
     authorizer: Authorizer
-    """The rights of the token in the datacenter of the agent that was asked."""
+    """The permissions of the token in the datacenter of the agent that was asked."""
     default_allows: bool
     """The default policy of that agent."""
     now: datetime
     known: dict[str, Fact] = field(default_factory=dict)
     missing: dict[str, tuple[Method, Any]] = field(default_factory=dict)
-    """Methods and requests, by the key that their answer gets in `known`."""
+    """Methods and requests, by the key that their response gets in `known`."""
 
     def get(self, method: Method[RequestT], request: RequestT) -> Fact:
-        """Returns the answer to a read."""
+        """Returns the response to a read."""
         key = f"{method} {request!r}"  # requests with lists have no hash
         if key not in self.known:
             self.missing[key] = (method, request)
         return self.known.get(key, Fact(error="it has not been asked"))
 
     def roots(self, datacenter: str) -> Fact:
-        """Returns the roots of the mesh. This needs no rights, so it shows whether servers answer."""
+        """Returns the roots of the mesh. This needs no permissions, so it shows whether servers answer."""
         return self.get(methods.CONNECT_CA_ROOTS, DCSpecificRequest(datacenter=datacenter))
 
     def instances(self, service: str, datacenter: str, *, connect: bool, subset: str = "") -> Fact:
@@ -87,13 +90,13 @@ class Facts:
         if self.authorizer.reads_whole_catalog():  # but policies may be limited to datacenters
             wanted = [ACLAuthorizationRequest(kind, "", "read") for kind in ("service", "node")]
             request = RemoteACLAuthorizationRequest(datacenter=hop.datacenter, requests=wanted)
-            rights = self.get(methods.ACL_AUTHORIZE, request).answer
+            permissions = self.get(methods.ACL_AUTHORIZE, request).response
             # If that datacenter is silent, the rows have come from another one.
-            if all(right.allow for right in rights or ()):
+            if all(permission.allow for permission in permissions or ()):
                 return hop.fails(cause, reason, remedy)
         return _denied(hop, f"The token sees only a part of the catalog. In that part: {reason}")
 
 
-def _denied(hop: Hop, reason: str, rights: str = CATALOG_RIGHTS) -> Hop:
-    remedy = f"Ask again with a token that has {rights} in {hop.datacenter}."
+def _denied(hop: Hop, reason: str, permissions: str = CATALOG_PERMISSIONS) -> Hop:
+    remedy = f"Ask again with a token that has {permissions} in {hop.datacenter}."
     return hop.unknown("missing-rights", reason, remedy)

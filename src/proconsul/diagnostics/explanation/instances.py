@@ -1,4 +1,5 @@
-"""Judges the instances on a call's route: mesh gateways, the destination's proxies, and external services."""
+"""Evaluates the instances on a call's route: mesh gateways, the destination's proxies, and external
+services."""
 
 from __future__ import annotations
 
@@ -20,10 +21,10 @@ _REPAIR = "Repair what the checks report, or start another instance."
 
 def first_lines(rows: Rows, *, wan: bool = False) -> list[str]:
     """Returns a line for each of the first instances, as many as a hop shows."""
-    return [_described(row, wan=wan) for row in rows[:DETAILS_MAX]]
+    return [_describe(row, wan=wan) for row in rows[:DETAILS_MAX]]
 
 
-def _described(row: catalog.CheckServiceNode, *, wan: bool) -> str:
+def _describe(row: catalog.CheckServiceNode, *, wan: bool) -> str:
     """Returns one line about an instance, with the checks that do not pass."""
     failing = [check for check in row.checks or () if check.status != catalog.PASSING]
     checks = "; ".join(
@@ -43,8 +44,8 @@ def gateway_hops(facts: Facts, target: DiscoveryTarget) -> list[Hop]:
         methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, DCSpecificRequest(datacenter=here)
     )
     if states.error:
-        return [states.unanswered(Hop("remote-gateway", here))]
-    rows = (states.answer.datacenter_nodes or {}).get(there) or ()
+        return [states.unknown_hop(Hop("remote-gateway", here))]
+    rows = (states.response.datacenter_nodes or {}).get(there) or ()
     first, remote = first_gateways(target, here), Hop("remote-gateway", there)
     if not first:
         return [_direct(facts, target, rows)]
@@ -76,8 +77,8 @@ def _catalog_gateways(facts: Facts, hop: Hop) -> Hop:
     )
     found = facts.get(methods.INTERNAL_SERVICE_DUMP, request)
     if found.error:
-        return found.unanswered(hop)
-    return _gateways(facts, hop, found.answer.nodes or ())
+        return found.unknown_hop(hop)
+    return _gateways(facts, hop, found.response.nodes or ())
 
 
 def _gateways(facts: Facts, hop: Hop, rows: Rows, *, is_behind_gateway: bool = False) -> Hop:
@@ -87,7 +88,7 @@ def _gateways(facts: Facts, hop: Hop, rows: Rows, *, is_behind_gateway: bool = F
             hop, "no-gateway", f"No mesh gateway of {hop.datacenter} is known.", remedy
         )
     wan = hop.datacenter != facts.call.datacenter
-    hop, healthy = _counted(hop, rows, "mesh gateways", wan=wan)
+    hop, healthy = _count_healthy(hop, rows, "mesh gateways", wan=wan)
     if healthy:
         return hop
     return (
@@ -98,17 +99,17 @@ def _gateways(facts: Facts, hop: Hop, rows: Rows, *, is_behind_gateway: bool = F
 
 
 def destination_hop(facts: Facts, target: DiscoveryTarget, proxies: Fact) -> tuple[Hop, Rows]:
-    """Judges the proxies that accept calls for a target. Also returns the healthy ones."""
+    """Evaluates the proxies that accept calls for a target. Also returns the healthy ones."""
     hop, here = Hop("destination", target.datacenter), facts.call.datacenter
     if proxies.error:
-        return proxies.unanswered(hop), ()
-    if not (rows := proxies.answer.nodes):
+        return proxies.unknown_hop(hop), ()
+    if not (rows := proxies.response.nodes):
         return _without_proxies(facts, hop, target), ()
     names = {catalog.CONNECT_PROXY: "sidecars", catalog.TERMINATING_GATEWAY: "terminating gateways"}
     kinds = sorted(
         names.get(kind, "native instances") for kind in {row.service.kind for row in rows}
     )
-    hop, healthy = _counted(
+    hop, healthy = _count_healthy(
         hop,
         rows,
         " and ".join(kinds),
@@ -123,12 +124,12 @@ def _without_proxies(facts: Facts, hop: Hop, target: DiscoveryTarget) -> Hop:
     proxies = facts.instances(name, hop.datacenter, connect=True)
     plain = facts.instances(name, hop.datacenter, connect=False)
     if proxies.error or plain.error:
-        return (proxies if proxies.error else plain).unanswered(hop)
-    if proxies.answer.nodes:
+        return (proxies if proxies.error else plain).unknown_hop(hop)
+    if proxies.response.nodes:
         selector = shortened(target.subset.filter) or "the prepared query"
         remedy = "Correct the selection or the registrations. The tags, meta and checks of the proxy count."
         return facts.absent(hop, "empty-subset", f"No proxy of {name} matches {selector}.", remedy)
-    if plain.answer.nodes:
+    if plain.response.nodes:
         remedy = (
             "Register it with connect.sidecar_service, or run a terminating gateway that names it."
         )
@@ -140,29 +141,29 @@ def _without_proxies(facts: Facts, hop: Hop, target: DiscoveryTarget) -> Hop:
 
 
 def external_hop(facts: Facts, target: DiscoveryTarget) -> Hop:
-    """Judges the instances behind a terminating gateway."""
+    """Evaluates the instances behind a terminating gateway."""
     hop, subset = Hop("external-service", target.datacenter), target.subset
     found = facts.instances(target.service, hop.datacenter, connect=False, subset=subset.filter)
     if found.error:
-        return found.unanswered(hop)
-    if not (rows := found.answer.nodes):
+        return found.unknown_hop(hop)
+    if not (rows := found.response.nodes):
         reason = f"The terminating gateway has no instance of {target.service} to call."
         return facts.absent(
             hop, "not-registered", reason, "Register one with PUT /v1/catalog/register."
         )
-    hop, healthy = _counted(hop, rows, "instances", only_passing=subset.only_passing)
+    hop, healthy = _count_healthy(hop, rows, "instances", only_passing=subset.only_passing)
     return hop if healthy else _tried_anyway(hop)
 
 
 def instances_hop(facts: Facts, service: str, datacenter: str) -> Hop:
-    """Judges what a lookup of a service finds, whether or not it is in the mesh."""
+    """Evaluates what a lookup of a service finds, whether or not it is in the mesh."""
     hop, found = Hop("instances", datacenter), facts.instances(service, datacenter, connect=False)
     if found.error:
-        return found.unanswered(hop)
-    if not (rows := found.answer.nodes):
+        return found.unknown_hop(hop)
+    if not (rows := found.response.nodes):
         reason = f"{service} is not registered in {datacenter}."
         return facts.absent(hop, "not-registered", reason, "Register it, or name its datacenter.")
-    hop, healthy = _counted(hop, rows, f"instances of {service}")
+    hop, healthy = _count_healthy(hop, rows, f"instances of {service}")
     return hop if healthy else facts.absent(hop, "unhealthy", hop.reason, _REPAIR)
 
 
@@ -175,7 +176,7 @@ def _tried_anyway(hop: Hop) -> Hop:
     )
 
 
-def _counted(
+def _count_healthy(
     hop: Hop, rows: Rows, kind: str, *, wan: bool = False, only_passing: bool = False
 ) -> tuple[Hop, Rows]:
     """Returns the hop with its instances, failing ones first, and the healthy instances."""

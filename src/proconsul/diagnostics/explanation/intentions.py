@@ -1,4 +1,4 @@
-"""Judges whether the destination lets the source in, as the rules of `envoy/rbac.py` do."""
+"""Evaluates whether the destination lets the source in, as the rules of `envoy/rbac.py` do."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _EVERY_REQUEST = (None, IntentionHTTPPermission(), IntentionHTTPPermission(path_
 
 
 def intention_hop(facts: Facts, service: str, datacenter: str, proxies: Rows) -> Hop:
-    """Judges by the copy of the intentions in `datacenter`. `proxies` are those that enforce them."""
+    """Evaluates by the copy of the intentions in `datacenter`. `proxies` are those that enforce them."""
     hop, source = Hop("intention", datacenter), facts.call.source
     entry = mesh_requests.IntentionMatchEntry(ixn.DEFAULT_NAMESPACE, service)
     match = mesh_requests.IntentionQueryMatch(ixn.MATCH_DESTINATION, [entry])
@@ -31,10 +31,10 @@ def intention_hop(facts: Facts, service: str, datacenter: str, proxies: Rows) ->
         mesh_requests.IntentionQueryRequest(datacenter=datacenter, match=match),
     )
     if found.error:
-        return found.unanswered(hop, f'intentions:read on the service "{service}"')
+        return found.unknown_hop(hop, f'intentions:read on the service "{service}"')
     matching = [
         intention
-        for intention in found.answer.matches[0] or ()
+        for intention in found.response.matches[0] or ()
         if ixn.decides(intention, ixn.DEFAULT_NAMESPACE, source) is not None
     ]
     remedy = f"Allow it with `proconsul intention create -replace -allow {source} {service}`."
@@ -63,8 +63,8 @@ def _by_default(facts: Facts, hop: Hop, service: str, remedy: str) -> Hop:
         mesh_requests.IntentionQueryRequest(datacenter=hop.datacenter, check=check),
     )
     if found.error:
-        return found.unanswered(hop, f'service:read on "{service}"')
-    if found.answer.allowed != facts.default_allows:
+        return found.unknown_hop(hop, f'service:read on "{service}"')
+    if found.response.allowed != facts.default_allows:
         reason = (
             "No intention matches, and this agent and the servers have different default policies."
         )
@@ -96,7 +96,7 @@ def _by_permissions(hop: Hop, name: str, grant: Sequence[IntentionPermission]) -
             return hop.fails("denied", f"{name} allows no request.", remedy)
         case _:
             return hop.depends(
-                "permissions", f"{name} judges a request by the first rule that matches.", remedy
+                "permissions", f"{name} evaluates a request by the first rule that matches.", remedy
             )
 
 
@@ -105,13 +105,13 @@ def _if_http(facts: Facts, hop: Hop, service: str, proxies: Rows) -> Hop:
     request = mesh_requests.ServiceConfigRequest(name=service, datacenter=hop.datacenter)
     found = facts.get(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, request)
     if found.error:
-        return found.unanswered(hop, f'service:read on "{service}"')
-    central = Settings(found.answer.proxy_config).text("protocol").lower()
+        return found.unknown_hop(hop, f'service:read on "{service}"')
+    central = Settings(found.response.proxy_config).text("protocol").lower()
     protocols = {_protocol(row.service, central) for row in proxies} or {central}
     if protocols.issubset(HTTP_PROTOCOLS):
         return hop
-    judged = hop.fails if protocols.isdisjoint(HTTP_PROTOCOLS) else hop.depends
-    return judged(
+    conclude = hop.fails if protocols.isdisjoint(HTTP_PROTOCOLS) else hop.depends
+    return conclude(
         "permissions-need-http",
         f"The intention has permissions, which deny all calls where {service} is served as tcp.",
         'Set Protocol = "http" in its service-defaults, and no other protocol in its sidecars.',

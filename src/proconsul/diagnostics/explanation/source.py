@@ -31,12 +31,12 @@ def entrances(facts: Facts) -> list[Entrance]:
     proxies = facts.instances(name, hop.datacenter, connect=True)
     plain = facts.instances(name, hop.datacenter, connect=False)
     if proxies.error or plain.error:
-        return [Entrance((proxies if proxies.error else plain).unanswered(hop))]
-    rows = [*(proxies.answer.nodes or ()), *(plain.answer.nodes or ())]
+        return [Entrance((proxies if proxies.error else plain).unknown_hop(hop))]
+    rows = [*(proxies.response.nodes or ()), *(plain.response.nodes or ())]
     if gateways := [row for row in rows if row.service.kind == catalog.INGRESS_GATEWAY]:
         return [_of_ingress(facts, hop, gateways)]
     sidecars = [
-        row for row in proxies.answer.nodes or () if row.service.kind == catalog.CONNECT_PROXY
+        row for row in proxies.response.nodes or () if row.service.kind == catalog.CONNECT_PROXY
     ]
     if sidecars:
         return _of_sidecars(facts, hop, sidecars)
@@ -95,10 +95,10 @@ def _of_ingress(facts: Facts, hop: Hop, gateways: Rows) -> Entrance:
     request = ServiceSpecificRequest(datacenter=hop.datacenter, service_name=name)
     found = facts.get(methods.CATALOG_GATEWAY_SERVICES, request)
     if found.error:
-        return Entrance(found.unanswered(hop, f'service:read on "{name}"'))
+        return Entrance(found.unknown_hop(hop, f'service:read on "{name}"'))
     links = [
         link
-        for link in found.answer.services or ()
+        for link in found.response.services or ()
         if go_lower(link.service.name) == go_lower(destination)
     ]
     if not links:
@@ -125,11 +125,11 @@ def _running(facts: Facts, hop: Hop, rows: Rows) -> Hop:
     down = _failing(rows, lambda check: check.type == "tcp" and bool(check.service_id))
     if down:
         hop = _listed(hop, down)
-        judged = hop.fails if len(down) == len(rows) else hop.depends
+        conclude = hop.fails if len(down) == len(rows) else hop.depends
         remedy = (
             "Start `proconsul connect envoy`. If it runs, the agent's log says what it waits for."
         )
-        return judged("proxy-down", f"{len(down)} {of_all} do not listen.", remedy)
+        return conclude("proxy-down", f"{len(down)} {of_all} do not listen.", remedy)
     if alone := _failing(rows, lambda check: check.check_id == catalog.SERF_CHECK_ID):
         reason = (
             f"{len(alone)} {of_all} have lost their agent. If they run, their settings are old."

@@ -1,4 +1,4 @@
-"""Judges whether a datacenter answers, and whether two datacenters accept each other's certificates.
+"""Evaluates whether a datacenter answers, and whether two datacenters accept each other's certificates.
 
 Leaf certificates are not seen here, because only the agent of a proxy has them.
 """
@@ -19,13 +19,13 @@ _SECONDARY = "Check primary_datacenter and the replication token of the secondar
 
 
 def datacenter_hop(facts: Facts, datacenter: str) -> Hop:
-    """Judges the servers of a datacenter other than the source's."""
+    """Evaluates the servers of a datacenter other than the source's."""
     hop, error = Hop("datacenter", datacenter), shortened(facts.roots(datacenter).error)
     if not error:
         return hop.works("Its servers answer.")
     remedy = f"Run `proconsul federation status` on a server of {facts.call.datacenter}."
     request = DCSpecificRequest(datacenter=facts.call.datacenter)
-    states = facts.get(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, request).answer
+    states = facts.get(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, request).response
     if (
         NO_PATH_TO_DATACENTER in error
         and states
@@ -46,17 +46,17 @@ def certificates_hop(facts: Facts, datacenter: str) -> Hop:
     for name in dict.fromkeys((facts.call.datacenter, datacenter)):
         hop, found = Hop("certificates", name), facts.roots(name)
         if found.error:
-            return found.unanswered(hop)
-        active = next((root for root in found.answer.roots or () if root.active), None)
+            return found.unknown_hop(hop)
+        active = next((root for root in found.response.roots or () if root.active), None)
         if active is None:
             return hop.fails("no-roots", f"{name} has no certificate authority yet.", _SECONDARY)
         end = _valid_until(active)
         if end <= facts.now:
             remedy = f"Replace an expired root with `proconsul connect ca set-config`. {_SECONDARY}"
             return hop.fails("expired", f"The authority of {name} expired on {end:%F}.", remedy)
-        sides.append(found.answer)
+        sides.append(found.response)
         lines.append(f"{name}: root {active.id[:23]}, authority valid until {end:%F}")
-    return _compared(Hop("certificates", datacenter, details=tuple(lines)), sides[0], sides[-1])
+    return _compare(Hop("certificates", datacenter, details=tuple(lines)), sides[0], sides[-1])
 
 
 def _valid_until(root: CARoot) -> datetime:
@@ -69,7 +69,7 @@ def _valid_until(root: CARoot) -> datetime:
     return own.not_after
 
 
-def _compared(hop: Hop, ours: IndexedCARoots, theirs: IndexedCARoots) -> Hop:
+def _compare(hop: Hop, ours: IndexedCARoots, theirs: IndexedCARoots) -> Hop:
     if ours.trust_domain != theirs.trust_domain:
         reason = f"The trust domains differ: {ours.trust_domain} and {theirs.trust_domain}."
         return hop.fails("trust-domains-differ", reason, _SECONDARY)

@@ -1,1 +1,1 @@
-"""Answers questions about all datacenters together. docs/all-datacenters.md describes them."""
+"""Reports about all datacenters together. docs/all-datacenters.md describes them."""

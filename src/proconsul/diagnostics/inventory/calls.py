@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from proconsul.diagnostics.inventory.facts import Estate
-from proconsul.diagnostics.inventory.inquiry import Gap
-from proconsul.diagnostics.inventory.routes import Route, Routes, source_of
+from proconsul.diagnostics.inventory.client import Gap
+from proconsul.diagnostics.inventory.facts import Inventory
+from proconsul.diagnostics.inventory.routes import CallRoute, Routes, source_of
 from proconsul.diagnostics.inventory.situation import Loss, Place, Situation
 from proconsul.domain.base import GoStruct
 from proconsul.util.gocase import go_lower
@@ -16,7 +16,7 @@ class DecidingIntention(GoStruct, frozen=True):
     destination: str
 
 
-class Target(Place, frozen=True):
+class CallTarget(Place, frozen=True):
     """A place that a call may go to, and whether it is let in."""
 
     role: str
@@ -24,37 +24,39 @@ class Target(Place, frozen=True):
     intention: DecidingIntention | None
 
 
-class Call(GoStruct, frozen=True):
+class ListedCall(GoStruct, frozen=True):
     """An upstream of the service `source` in `datacenter`."""
 
     source: str
     datacenter: str
     destination: str
     via: str
-    targets: tuple[Target, ...]
+    targets: tuple[CallTarget, ...]
 
 
 class CallsReport(GoStruct, frozen=True):
-    calls: list[Call]
+    calls: list[ListedCall]
     gaps: list[Gap]
 
 
-def calls(estate: Estate, service: str = "") -> CallsReport:
+def calls(inventory: Inventory, service: str = "") -> CallsReport:
     """Returns all calls, or those from or to `service`."""
-    routes, now, found = Routes(estate), Situation(estate, Loss()), dict[Call, None]()
-    for origin in estate.answered:
+    routes, now, found = Routes(inventory), Situation(inventory, Loss()), dict[ListedCall, None]()
+    for origin in inventory.reachable:
         for route in routes.of_proxies(origin):
             roles = _roles(now, route)
             called = {go_lower(route.wanted.name), *(go_lower(place.service) for place in roles)}
             for source in set(map(source_of, route.callers)):
                 if not service or go_lower(service) in {go_lower(source), *called}:
-                    targets = _targets(estate, source, roles)
-                    found[Call(source, origin.name, route.wanted.name, route.via, targets)] = None
+                    targets = _targets(inventory, source, roles)
+                    found[
+                        ListedCall(source, origin.name, route.wanted.name, route.via, targets)
+                    ] = None
     rows = sorted(found, key=lambda call: (call.source, call.datacenter, call.destination))
-    return CallsReport(rows, estate.gaps + routes.gaps)
+    return CallsReport(rows, inventory.gaps + routes.gaps)
 
 
-def _roles(now: Situation, route: Route) -> dict[Place, str]:
+def _roles(now: Situation, route: CallRoute) -> dict[Place, str]:
     roles: dict[Place, str] = {}
     for branch in route.branches:
         for target in branch:
@@ -65,13 +67,13 @@ def _roles(now: Situation, route: Route) -> dict[Place, str]:
     return roles
 
 
-def _targets(estate: Estate, source: str, roles: dict[Place, str]) -> tuple[Target, ...]:
-    def target(place: Place) -> Target:
-        decision, rule = estate.decision(source, place.service, place.datacenter)
+def _targets(inventory: Inventory, source: str, roles: dict[Place, str]) -> tuple[CallTarget, ...]:
+    def target(place: Place) -> CallTarget:
+        decision, rule = inventory.decision(source, place.service, place.datacenter)
         shown = (
             DecidingIntention(rule.id, rule.source_name, rule.destination_name) if rule else None
         )
-        return Target(
+        return CallTarget(
             place.service,
             place.subset,
             place.datacenter,

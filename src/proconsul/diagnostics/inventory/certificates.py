@@ -9,7 +9,7 @@ from typing import NamedTuple
 from msgspec import Struct, field
 
 from proconsul.agent import certificates as watch
-from proconsul.diagnostics.inventory.inquiry import Gap, Inquiry
+from proconsul.diagnostics.inventory.client import Gap, InventoryClient
 from proconsul.domain import held_certificates as held
 from proconsul.domain.acl.requests import ACLTokenListRequest
 from proconsul.domain.acl.types import ACLTokenListStub
@@ -34,8 +34,8 @@ _REMEDIES = {
 }
 
 
-class Inventory(NamedTuple):
-    """The answers of one datacenter."""
+class DatacenterCertificates(NamedTuple):
+    """The responses of one datacenter."""
 
     agents: Sequence[held.AgentCertificates] = ()
     authorities: Sequence[held.HeldCertificate] = ()
@@ -81,23 +81,25 @@ class CertificatesReport(GoStruct, frozen=True):
     gaps: list[Gap]
 
 
-async def inventory(inquiry: Inquiry, datacenter: str, *, with_tokens: bool) -> Inventory:
-    """Asks one datacenter. Each part that fails leaves a gap in `inquiry`."""
+async def collect(
+    client: InventoryClient, datacenter: str, *, with_tokens: bool
+) -> DatacenterCertificates:
+    """Asks one datacenter. Each part that fails leaves a gap in `client`."""
     request = DCSpecificRequest(datacenter=datacenter)
-    await inquiry.check_read_rights(datacenter, "node", "service")
-    census = await inquiry.optional("agents' certificates", methods.INTERNAL_CERTIFICATES, request)
+    await client.check_read_permissions(datacenter, "node", "service")
+    census = await client.optional("agents' certificates", methods.INTERNAL_CERTIFICATES, request)
     agents = (census and census.agents) or ()
-    inquiry.gaps += _gaps(datacenter, agents)
-    is_complete = all(gap.datacenter != datacenter for gap in inquiry.gaps)
-    mesh = await inquiry.optional("mesh's CAs", methods.CONNECT_CA_ROOTS, request)
+    client.gaps += _gaps(datacenter, agents)
+    is_complete = all(gap.datacenter != datacenter for gap in client.gaps)
+    mesh = await client.optional("mesh's CAs", methods.CONNECT_CA_ROOTS, request)
     roots = sorted((mesh and mesh.roots) or (), key=lambda root: not root.active)
     tokens = None
     if with_tokens:
         listing = ACLTokenListRequest(
             datacenter=datacenter, include_local=True, include_global=True
         )
-        tokens = await inquiry.optional("tokens", methods.ACL_TOKEN_LIST, listing)
-    return Inventory(
+        tokens = await client.optional("tokens", methods.ACL_TOKEN_LIST, listing)
+    return DatacenterCertificates(
         agents,
         await compute(_authorities, roots),
         held.short_id(roots[0].signing_key_id) if roots else "",
@@ -133,19 +135,24 @@ def _authorities(roots: Sequence[CARoot]) -> list[held.HeldCertificate]:
 
 
 def report(
-    inventories: Mapping[str, Inventory | None], primary: str, gaps: list[Gap], now: datetime
+    collected: Mapping[str, DatacenterCertificates | None],
+    primary: str,
+    gaps: list[Gap],
+    now: datetime,
 ) -> CertificatesReport:
-    """Joins the inventories. A certificate that is used in several places gets one row."""
+    """Joins the datacenters. A certificate that is used in several places gets one row."""
     table, rotation = _Table(now), []
-    for name, found in inventories.items():
+    for name, found in collected.items():
         if found is not None:
-            table.add_inventory(name, found)
+            table.add_datacenter(name, found)
             if found.authorities:
-                rotation.append(_rotation(name, found, inventories.get(primary)))
+                rotation.append(_rotation(name, found, collected.get(primary)))
     return CertificatesReport(table.rows(), rotation, gaps)
 
 
-def _rotation(name: str, found: Inventory, primary: Inventory | None) -> Rotation:
+def _rotation(
+    name: str, found: DatacenterCertificates, primary: DatacenterCertificates | None
+) -> Rotation:
     root = found.authorities[0].id
     follows = primary.authorities[0].id == root if primary and primary.authorities else None
     leaves = [
@@ -168,7 +175,7 @@ class _Table:
         self._signers: dict[str, Expiring] = {}
         """CAs by their key, and by their name for certificates that name no key."""
 
-    def add_inventory(self, datacenter: str, found: Inventory) -> None:
+    def add_datacenter(self, datacenter: str, found: DatacenterCertificates) -> None:
         signer = next((ca for ca in found.authorities if ca.key == found.signing_key), None)
         for authority in found.authorities:
             self._add(datacenter, authority, is_used=authority in (found.authorities[0], signer))

@@ -6,8 +6,8 @@ import math
 from collections.abc import Sequence
 from statistics import median
 
-from proconsul.diagnostics.inventory.facts import Datacenter
-from proconsul.diagnostics.inventory.inquiry import Inquiry
+from proconsul.diagnostics.inventory.client import InventoryClient
+from proconsul.diagnostics.inventory.facts import DatacenterFacts
 from proconsul.domain.coordinate import DatacenterMap
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
 from proconsul.gossip.core.serf.coordinate import Coordinate
@@ -16,26 +16,28 @@ from proconsul.rpc.methods import Empty
 from proconsul.runtime.workers import compute
 
 
-async def collect(inquiry: Inquiry, *, with_servers: bool) -> dict[str, Datacenter | None]:
+async def collect(
+    client: InventoryClient, *, with_servers: bool
+) -> dict[str, DatacenterFacts | None]:
     """Returns the facts by datacenter. `with_servers` adds Raft's members, which needs `operator:read`."""
 
-    async def fetch(name: str) -> Datacenter:
-        found, request = Datacenter(name), DCSpecificRequest(datacenter=name)
-        dump = await inquiry.ask(methods.INTERNAL_SERVICE_DUMP, ServiceDumpRequest(datacenter=name))
-        entries = (await inquiry.ask(methods.CONFIG_ENTRY_LIST_ALL, request)).entries
-        queries = (await inquiry.ask(methods.PREPARED_QUERY_LIST, request)).queries
-        intentions = (await inquiry.ask(methods.INTENTION_LIST, request)).intentions
-        await inquiry.check_read_rights(name, "service", "node", "query")
+    async def fetch(name: str) -> DatacenterFacts:
+        found, request = DatacenterFacts(name), DCSpecificRequest(datacenter=name)
+        dump = await client.call(methods.INTERNAL_SERVICE_DUMP, ServiceDumpRequest(datacenter=name))
+        entries = (await client.call(methods.CONFIG_ENTRY_LIST_ALL, request)).entries
+        queries = (await client.call(methods.PREPARED_QUERY_LIST, request)).queries
+        intentions = (await client.call(methods.INTENTION_LIST, request)).intentions
+        await client.check_read_permissions(name, "service", "node", "query")
         if with_servers:
-            raft = await inquiry.optional(
+            raft = await client.optional(
                 "servers", methods.OPERATOR_RAFT_GET_CONFIGURATION, request
             )
             found.servers = (raft and raft.servers) or ()
         await compute(found.fill, dump.nodes or (), entries, queries or (), intentions or ())
         return found
 
-    maps = await inquiry.ask(methods.COORDINATE_LIST_DATACENTERS, Empty())
-    datacenters = await inquiry.everywhere(fetch)
+    maps = await client.call(methods.COORDINATE_LIST_DATACENTERS, Empty())
+    datacenters = await client.everywhere(fetch)
     for found in filter(None, datacenters.values()):
         found.nearest = await compute(_nearest, found.name, list(datacenters), maps or ())
     return datacenters

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from proconsul.diagnostics.inventory.facts import Datacenter, Estate
+from proconsul.diagnostics.inventory.facts import DatacenterFacts, Inventory
 from proconsul.diagnostics.inventory.situation import Situation
 from proconsul.domain.base import GoStruct
 
@@ -68,7 +68,7 @@ class Consequence(GoStruct, frozen=True):
     remedy: str
 
 
-def changed_quorum(datacenter: Datacenter, now: Situation, then: Situation) -> Quorum | None:
+def changed_quorum(datacenter: DatacenterFacts, now: Situation, then: Situation) -> Quorum | None:
     """Returns None if the datacenter loses no living voter."""
     voters = [server for server in datacenter.servers if server.voter]
     before = now.living_servers(datacenter) & {server.node for server in voters}
@@ -87,17 +87,19 @@ def changed_quorum(datacenter: Datacenter, now: Situation, then: Situation) -> Q
     )
 
 
-def consequences(estate: Estate, now: Situation, then: Situation) -> list[Consequence]:
+def consequences(inventory: Inventory, now: Situation, then: Situation) -> list[Consequence]:
     """Returns the consequences for the datacenters that remain."""
     return [
         Consequence(datacenter.name, cause, *_TEXTS[cause])
-        for datacenter in estate.answered
+        for datacenter in inventory.reachable
         if datacenter.name not in then.loss.datacenters
-        for cause in _causes(estate, datacenter, now, then)
+        for cause in _causes(inventory, datacenter, now, then)
     ]
 
 
-def _causes(estate: Estate, here: Datacenter, now: Situation, then: Situation) -> Iterator[str]:
+def _causes(
+    inventory: Inventory, here: DatacenterFacts, now: Situation, then: Situation
+) -> Iterator[str]:
     if quorum := changed_quorum(here, now, then):
         if not then.living_servers(here):
             yield "servers-lost"
@@ -109,8 +111,8 @@ def _causes(estate: Estate, here: Datacenter, now: Situation, then: Situation) -
             yield "no-tolerance"
     if len(gateways := then.gateways(here)) < len(now.gateways(here)):
         yield "fewer-gateways" if gateways and then.is_exposed(here.name) else "gateways-lost"
-    if here.name != estate.primary and then.can_ask(here.name, here.name):
-        primary = estate.datacenters.get(estate.primary)
+    if here.name != inventory.primary and then.can_query(here.name, here.name):
+        primary = inventory.datacenters.get(inventory.primary)
         quorum = changed_quorum(primary, now, then) if primary else None
-        if (quorum and quorum.lost) or not then.can_ask(here.name, estate.primary):
+        if (quorum and quorum.lost) or not then.can_query(here.name, inventory.primary):
             yield "primary-lost"

@@ -1,4 +1,4 @@
-"""The facts from which calls and losses are judged, arranged for lookups. `collector` fetches them."""
+"""The facts from which calls and losses are evaluated, arranged for lookups. `collector` fetches them."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from proconsul.diagnostics.inventory.inquiry import Gap
+from proconsul.diagnostics.inventory.client import Gap
 from proconsul.domain import catalog
 from proconsul.domain import intention as ixn
 from proconsul.domain.acl.authorizer import Authorizer
@@ -27,7 +27,7 @@ _FAILING = (catalog.WARNING, catalog.CRITICAL)
 
 
 @dataclass(slots=True)
-class Datacenter:
+class DatacenterFacts:
     """One datacenter, as the token sees it. Keys are in lower case, except the sources of intentions."""
 
     name: str
@@ -57,7 +57,7 @@ class Datacenter:
         queries: Sequence[PreparedQuery],
         intentions: Sequence[ixn.Intention],
     ) -> None:
-        """Sorts the servers' answers into the tables."""
+        """Sorts the servers' responses into the tables."""
         for row in instances:
             self._add(row)
         for entry in entries:
@@ -76,7 +76,7 @@ class Datacenter:
             self.intentions.setdefault(key, []).append(intention)
 
     def _add(self, row: catalog.CheckServiceNode) -> None:
-        """Gateways and servers are judged again for each route, so their checks are condensed here."""
+        """Gateways and servers are evaluated again for each route, so their checks are condensed here."""
         name, checks = go_lower(row.service.service), row.checks or ()
         self.services.setdefault(name, []).append(row)
         self.kinds.setdefault(row.service.kind, []).append(row)
@@ -105,10 +105,10 @@ class Datacenter:
 
 
 @dataclass(slots=True)
-class Estate:
+class Inventory:
     """All datacenters by name. One that did not answer is None."""
 
-    datacenters: dict[str, Datacenter | None]
+    datacenters: dict[str, DatacenterFacts | None]
     primary: str
     authorizer: Authorizer
     default_allows: bool
@@ -125,7 +125,7 @@ class Estate:
             raise OverBudgetError(f"{OVER_BUDGET} ({self.budget_s:g} s)")
 
     @property
-    def answered(self) -> list[Datacenter]:
+    def reachable(self) -> list[DatacenterFacts]:
         """The datacenters whose facts are known."""
         return [found for found in self.datacenters.values() if found is not None]
 

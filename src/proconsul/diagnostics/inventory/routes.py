@@ -8,8 +8,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from proconsul.agent.proxies.overrides import PREPARED_QUERY, overrides_of
-from proconsul.diagnostics.inventory.facts import Datacenter, Estate, Instances
-from proconsul.diagnostics.inventory.inquiry import Gap
+from proconsul.diagnostics.inventory.client import Gap
+from proconsul.diagnostics.inventory.facts import DatacenterFacts, Instances, Inventory
 from proconsul.domain import catalog
 from proconsul.domain.config_entries.kinds import WILDCARD
 from proconsul.domain.discovery_chain.compile import compile_chain
@@ -35,7 +35,7 @@ class Wanted(NamedTuple):
     protocol: str = ""
 
 
-class Route(NamedTuple):
+class CallRoute(NamedTuple):
     """Where calls from `origin` may go."""
 
     origin: str
@@ -59,12 +59,12 @@ def source_of(proxy: catalog.CheckServiceNode) -> str:
 class Routes:
     """Finds routes. `gaps` gets those that cannot be followed."""
 
-    def __init__(self, estate: Estate) -> None:
-        self._estate = estate
+    def __init__(self, inventory: Inventory) -> None:
+        self._inventory = inventory
         self._templates: dict[tuple[str, str], CompiledTemplate] = {}
         self.gaps: list[Gap] = []
 
-    def of_proxies(self, origin: Datacenter) -> list[Route]:
+    def of_proxies(self, origin: DatacenterFacts) -> list[CallRoute]:
         """Returns the routes of all sidecars and ingress gateways. Equal upstreams share one."""
         callers: dict[Wanted, Instances] = {}
         for row in origin.kinds.get(catalog.CONNECT_PROXY, ()):
@@ -81,7 +81,7 @@ class Routes:
         routes = [self.follow(origin, wanted, rows) for wanted, rows in callers.items()]
         return self._of_ingress(origin) + routes
 
-    def _of_ingress(self, origin: Datacenter) -> list[Route]:
+    def _of_ingress(self, origin: DatacenterFacts) -> list[CallRoute]:
         routes = {}
         gateways = {row.service.service for row in origin.kinds.get(catalog.INGRESS_GATEWAY, ())}
         for gateway in sorted(gateways):
@@ -98,7 +98,7 @@ class Routes:
                         routes[gateway, name] = route
         return list(routes.values())
 
-    def of_queries(self, origin: Datacenter, services: set[str]) -> list[Route]:
+    def of_queries(self, origin: DatacenterFacts, services: set[str]) -> list[CallRoute]:
         """Returns the routes of prepared queries over DNS or HTTP. Templates are tried for `services`."""
         names = dict.fromkeys(query.name or query.id for query in origin.queries.values())
         routes = [
@@ -112,10 +112,10 @@ class Routes:
                     routes.append(route)
         return routes
 
-    def follow(self, origin: Datacenter, wanted: Wanted, callers: Instances) -> Route:
+    def follow(self, origin: DatacenterFacts, wanted: Wanted, callers: Instances) -> CallRoute:
         """Returns one route. It has no branches if it cannot be followed."""
-        self._estate.check_budget()
-        route = Route(origin.name, wanted, callers, [])
+        self._inventory.check_budget()
+        route = CallRoute(origin.name, wanted, callers, [])
         try:
             return self._by_query(origin, route) if wanted.is_query else _by_chain(origin, route)
         except ProconsulError as error:
@@ -125,8 +125,8 @@ class Routes:
                 self.gaps.append(Gap(origin.name, "incomplete", reason, remedy))
             return route
 
-    def _by_query(self, origin: Datacenter, route: Route) -> Route:
-        home = self._estate.datacenters.get(route.wanted.datacenter)
+    def _by_query(self, origin: DatacenterFacts, route: CallRoute) -> CallRoute:
+        home = self._inventory.datacenters.get(route.wanted.datacenter)
         query = self._resolved(home, route.wanted.name) if home else None
         if home is None or query is None:
             raise ProconsulError(f"no such prepared query was seen in {route.wanted.datacenter}")
@@ -140,7 +140,7 @@ class Routes:
         ]
         return route._replace(branches=[targets], query=query.service)
 
-    def _resolved(self, home: Datacenter, name: str) -> PreparedQuery | None:
+    def _resolved(self, home: DatacenterFacts, name: str) -> PreparedQuery | None:
         if query := home.queries.get(go_lower(name)):
             return query
         prefix = max(filter(go_lower(name).startswith, home.templates), key=len, default=None)
@@ -153,7 +153,7 @@ class Routes:
         return run_to_completion(self._templates[home.name, prefix].render(name, ""))
 
 
-def _by_chain(origin: Datacenter, route: Route) -> Route:
+def _by_chain(origin: DatacenterFacts, route: CallRoute) -> CallRoute:
     request = CompileRequest(
         service=route.wanted.name,
         datacenter=route.wanted.datacenter,

@@ -13,8 +13,14 @@ from datetime import UTC, datetime
 from typing import NamedTuple
 
 from proconsul.cluster.rate import Signal
-from proconsul.diagnostics.inventory.inquiry import ANSWER_S, FAILURES, PING_S, Inquiry, cause_of
-from proconsul.diagnostics.inventory.service_rows import ServiceRow, merged, summarised
+from proconsul.diagnostics.inventory.client import (
+    FAILURES,
+    PING_S,
+    RESPONSE_TIMEOUT_S,
+    InventoryClient,
+    cause_of,
+)
+from proconsul.diagnostics.inventory.service_rows import ServiceRow, merge, summarise
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog import ServiceDump
@@ -25,14 +31,14 @@ from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.workers import compute
 
-FIRST_ANSWER_S = 0.5
+FIRST_RESPONSE_TIMEOUT_S = 0.5
 PAUSE_S = 1.0
 """The pause between two reads of a catalog. It grows by as much for each `INSTANCES_PER_PAUSE`."""
 INSTANCES_PER_PAUSE = 5000
 BLOCK_S = 60
 IDLE_S = 30.0
 LISTS_MAX = 32
-LISTS_WITHOUT_RIGHTS_MAX = 8
+UNAUTHORIZED_LISTS_MAX = 8
 """The limit for tokens that may read no service. While ACLs cannot be resolved, any text is such a token."""
 
 
@@ -46,7 +52,7 @@ class Contact(GoStruct, frozen=True):
 
 
 class Listing(NamedTuple):
-    """The answer to one request."""
+    """The response to one request."""
 
     version: int
     datacenters: list[Contact]
@@ -61,24 +67,24 @@ class ServiceLists:
         self._lists: dict[tuple[str, Authorizer], _List] = {}
 
     async def get(self, token: str, authorizer: Authorizer, seen: int, wait_s: float) -> Listing:
-        """Waits up to `wait_s` for a version other than `seen`. Raises `DomainError` if there is no room.
+        """Waits up to `wait_s` for a version other than `seen`. Raises `DomainError` if there is no capacity.
 
-        A token whose rights have changed has another `authorizer`, and therefore gets a new list.
+        A token whose permissions have changed has another `authorizer`, and therefore gets a new list.
         """
         key = token, authorizer
         if key not in self._lists:
-            self._require_room(authorizer)
-            self._lists[key] = _List(self._datacenter, Inquiry(self._rpc, token))
+            self._require_capacity(authorizer)
+            self._lists[key] = _List(self._datacenter, InventoryClient(self._rpc, token))
             _ = self._scope.spawn("service-list", self._keep(key))
         return await self._lists[key].get(seen, wait_s)
 
-    def _require_room(self, authorizer: Authorizer) -> None:
+    def _require_capacity(self, authorizer: Authorizer) -> None:
         refusal = f"{RETRY_ELSEWHERE}: this agent follows the services for"
         if len(self._lists) >= LISTS_MAX:
             raise DomainError(f"{refusal} {LISTS_MAX} tokens")
-        without_rights = sum(not other.service_read_any() for _, other in self._lists)
-        if without_rights >= LISTS_WITHOUT_RIGHTS_MAX and not authorizer.service_read_any():
-            raise DomainError(f"{refusal} {without_rights} tokens without service:read")
+        unauthorized = sum(not other.service_read_any() for _, other in self._lists)
+        if unauthorized >= UNAUTHORIZED_LISTS_MAX and not authorizer.service_read_any():
+            raise DomainError(f"{refusal} {unauthorized} tokens without service:read")
 
     async def _keep(self, key: tuple[str, Authorizer]) -> None:
         async with TaskScope("service list") as scope:
@@ -91,8 +97,8 @@ class ServiceLists:
 class _List:
     """The services that one token sees."""
 
-    def __init__(self, datacenter: str, inquiry: Inquiry) -> None:
-        self._inquiry = inquiry
+    def __init__(self, datacenter: str, client: InventoryClient) -> None:
+        self._client = client
         self._contacts = {datacenter: Contact(datacenter)}
         self._rows: dict[str, dict[str, ServiceRow]] = {}
         self._heard: dict[str, datetime] = {}
@@ -109,14 +115,16 @@ class _List:
             if seen == self._version:
                 await self._changed.wait(wait_s)
             while any(contact.status == "loading" for contact in self._contacts.values()):
-                if not await self._changed.wait(self._began_at + FIRST_ANSWER_S - self._clock()):
+                if not await self._changed.wait(
+                    self._began_at + FIRST_RESPONSE_TIMEOUT_S - self._clock()
+                ):
                     break
         finally:
             self._waiting -= 1
             self._used_at = self._clock()
         names = sorted(self._contacts)
         version, contacts = self._version, [self._contacts[name] for name in names]
-        rows = await compute(merged, [self._rows.get(name, {}) for name in names])
+        rows = await compute(merge, [self._rows.get(name, {}) for name in names])
         return Listing(version, contacts, rows)
 
     async def follow_while_used(self, scope: TaskScope) -> None:
@@ -125,7 +133,7 @@ class _List:
         names = set(self._contacts)
         while self._waiting or self._clock() - self._used_at < IDLE_S:
             with suppress(*FAILURES):  # the tasks of the known datacenters report the same failure
-                names = set(await self._inquiry.datacenters()) or names
+                names = set(await self._client.datacenters()) or names
             for name in names - tasks.keys():
                 self._contacts[name] = Contact(name)
                 tasks[name] = scope.spawn(name, self._follow(name))
@@ -154,7 +162,7 @@ class _List:
         """Reads the next catalog after `index`. Returns its index and its number of instances."""
         dump = await self._next_dump(name, index)
         self._heard[name] = datetime.now(UTC).replace(microsecond=0)
-        rows = await compute(summarised, name, dump.nodes or ())
+        rows = await compute(summarise, name, dump.nodes or ())
         if rows != self._rows.get(name, {}) or self._contacts[name].status != "ok":
             self._rows[name], self._contacts[name] = rows, Contact(name, "ok")
             self._announce()
@@ -168,8 +176,8 @@ class _List:
 
         async def read() -> ServiceDump | Exception:
             try:
-                dump = await self._inquiry.ask(
-                    methods.INTERNAL_SERVICE_DUMP, request, BLOCK_S + ANSWER_S
+                dump = await self._client.call(
+                    methods.INTERNAL_SERVICE_DUMP, request, BLOCK_S + RESPONSE_TIMEOUT_S
                 )
             except FAILURES as error:
                 return error  # the scope would log it if it were raised
@@ -179,7 +187,7 @@ class _List:
             reading: asyncio.Task[ServiceDump | Exception] = scope.spawn("catalog", read())
             await scope.ended(PING_S)
             while not reading.done():
-                await self._inquiry.ping(name)
+                await self._client.ping(name)
                 self._heard[name] = datetime.now(UTC).replace(microsecond=0)
                 await scope.ended(PING_S)
         if isinstance(result := reading.result(), Exception):

@@ -20,7 +20,7 @@ class ServiceRow(GoStruct, frozen=True):
     instances: dict[str, tuple[int, ...]]
 
 
-def summarised(
+def summarise(
     datacenter: str, instances: Sequence[catalog.CheckServiceNode]
 ) -> dict[str, ServiceRow]:
     """Returns the rows of one datacenter by name. A sidecar counts as a part of its instance."""
@@ -48,7 +48,7 @@ def summarised(
     return rows
 
 
-def merged(datacenters: Sequence[Mapping[str, ServiceRow]]) -> list[ServiceRow]:
+def merge(datacenters: Sequence[Mapping[str, ServiceRow]]) -> list[ServiceRow]:
     """Returns the rows of several datacenters as one list, sorted by name."""
     rows: dict[str, ServiceRow] = {}
     for services in datacenters:

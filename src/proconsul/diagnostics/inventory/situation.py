@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from proconsul.diagnostics.inventory.facts import Datacenter, Estate, Instances
-from proconsul.diagnostics.inventory.routes import Route
+from proconsul.diagnostics.inventory.facts import DatacenterFacts, Instances, Inventory
+from proconsul.diagnostics.inventory.routes import CallRoute
 from proconsul.domain import catalog
 from proconsul.domain.base import GoStruct
 from proconsul.domain.discovery_chain.types import DiscoveryTarget
@@ -50,20 +50,20 @@ class Place(GoStruct, frozen=True):
 
 
 class Situation:
-    """The estate without the parts that are lost."""
+    """The inventory without the parts that are lost."""
 
-    def __init__(self, estate: Estate, loss: Loss) -> None:
-        self._estate, self.loss = estate, loss
+    def __init__(self, inventory: Inventory, loss: Loss) -> None:
+        self._inventory, self.loss = inventory, loss
 
     def is_healthy(self, datacenter: str, row: catalog.CheckServiceNode) -> bool:
         """Returns True if the instance remains and gets calls."""
         return not self.loss.takes(datacenter, row) and health_of(row)[0]
 
-    def gateways(self, datacenter: Datacenter) -> Instances:
+    def gateways(self, datacenter: DatacenterFacts) -> Instances:
         """Returns the mesh gateways that work."""
         return [row for row in datacenter.gateways if self.is_healthy(datacenter.name, row)]
 
-    def living_servers(self, datacenter: Datacenter) -> set[str]:
+    def living_servers(self, datacenter: DatacenterFacts) -> set[str]:
         """Returns the names of Raft's members that remain and have not already failed."""
         names = (
             {server.node for server in datacenter.servers}
@@ -74,7 +74,7 @@ class Situation:
 
     def is_exposed(self, name: str) -> bool:
         """Returns False if the datacenter's servers federate through gateways, and none of these works."""
-        datacenter = self._estate.datacenters.get(name)
+        datacenter = self._inventory.datacenters.get(name)
         exposing = [
             row
             for row in (datacenter.gateways if datacenter else ())
@@ -82,21 +82,21 @@ class Situation:
         ]
         return not exposing or any(self.is_healthy(name, row) for row in exposing)
 
-    def can_ask(self, origin: str, other: str) -> bool:
-        """Returns True if agents in `origin` get at least stale answers from the servers of `other`."""
+    def can_query(self, origin: str, other: str) -> bool:
+        """Returns True if agents in `origin` get at least stale responses from the servers of `other`."""
         for name in {origin, other}:
-            datacenter = self._estate.datacenters.get(name)
+            datacenter = self._inventory.datacenters.get(name)
             if name in self.loss.datacenters:
                 return False
             if datacenter and datacenter.servers and not self.living_servers(datacenter):
                 return False
         # Servers without gateways of their own still dial those of the primary.
-        can_leave = self.is_exposed(origin) or other == self._estate.primary
+        can_leave = self.is_exposed(origin) or other == self._inventory.primary
         return origin == other or (can_leave and self.is_exposed(other))
 
-    def arrival(self, route: Route, branch: Sequence[DiscoveryTarget]) -> Place | None:
+    def arrival(self, route: CallRoute, branch: Sequence[DiscoveryTarget]) -> Place | None:
         """Returns the place that gets the calls of one branch, or None if they fail."""
-        if route.query is not None and not self.can_ask(route.origin, route.wanted.datacenter):
+        if route.query is not None and not self.can_query(route.origin, route.wanted.datacenter):
             return None
         for target in branch:
             place = self.place(route, target)
@@ -107,23 +107,23 @@ class Situation:
                 break
         return None
 
-    def place(self, route: Route, target: DiscoveryTarget) -> Place:
+    def place(self, route: CallRoute, target: DiscoveryTarget) -> Place:
         """Counts the instances of a target that the route can use."""
         healthy = self._healthy(route, target)
         if first := first_gateways(target, route.origin):
-            passed = map(self._estate.datacenters.get, (first, target.datacenter))
+            passed = map(self._inventory.datacenters.get, (first, target.datacenter))
             if not all(self.gateways(datacenter) for datacenter in passed if datacenter):
                 healthy = 0
         return Place(target.service, target.service_subset, target.datacenter, healthy)
 
-    def _healthy(self, route: Route, target: DiscoveryTarget) -> int | None:
-        self._estate.check_budget()
+    def _healthy(self, route: CallRoute, target: DiscoveryTarget) -> int | None:
+        self._inventory.check_budget()
         name, query = target.datacenter, route.query
-        if name in self.loss.datacenters or name not in self._estate.datacenters:
+        if name in self.loss.datacenters or name not in self._inventory.datacenters:
             return 0
-        if query is not None and not self.can_ask(route.wanted.datacenter, name):
+        if query is not None and not self.can_query(route.wanted.datacenter, name):
             return 0
-        if (datacenter := self._estate.datacenters[name]) is None:
+        if (datacenter := self._inventory.datacenters[name]) is None:
             return None
         connect = query is None or query.connect or bool(route.callers)
         rows = datacenter.instances(target.service, connect=connect)

@@ -7,15 +7,15 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from proconsul.diagnostics.inventory.client import Gap
 from proconsul.diagnostics.inventory.consequences import (
     Consequence,
     Quorum,
     changed_quorum,
     consequences,
 )
-from proconsul.diagnostics.inventory.facts import Datacenter, Estate, Instances
-from proconsul.diagnostics.inventory.inquiry import Gap
-from proconsul.diagnostics.inventory.routes import Route, Routes, Wanted, source_of
+from proconsul.diagnostics.inventory.facts import DatacenterFacts, Instances, Inventory
+from proconsul.diagnostics.inventory.routes import CallRoute, Routes, Wanted, source_of
 from proconsul.diagnostics.inventory.situation import Loss, Place, Situation, gateway_names
 from proconsul.domain import catalog
 from proconsul.domain.base import GoStruct
@@ -65,18 +65,20 @@ class Prediction(GoStruct, frozen=True):
     gaps: list[Gap]
 
 
-def what_if(estate: Estate, loss: Loss) -> Prediction:
+def what_if(inventory: Inventory, loss: Loss) -> Prediction:
     """Returns the effects of the loss. Raises `UnknownPartError`."""
-    _check_names(estate, loss)
-    comparison = _Comparison(estate, loss)
+    _check_names(inventory, loss)
+    comparison = _Comparison(inventory, loss)
     now, then = comparison.now, comparison.then
     routes = comparison.changed_routes()
     services = comparison.changed_services(routes)
-    quorums = [found for facts in estate.answered if (found := changed_quorum(facts, now, then))]
-    effects = consequences(estate, now, then)
-    gaps = estate.gaps + comparison.routes.gaps
+    quorums = [
+        found for facts in inventory.reachable if (found := changed_quorum(facts, now, then))
+    ]
+    effects = consequences(inventory, now, then)
+    gaps = inventory.gaps + comparison.routes.gaps
     worst = {rows[0].outcome for rows in (routes, services) if rows}
-    remaining = estate.datacenters.keys() - loss.datacenters
+    remaining = inventory.datacenters.keys() - loss.datacenters
     loses_quorum = any(quorum.lost and quorum.datacenter in remaining for quorum in quorums)
     if NOWHERE in worst or loses_quorum or not remaining:
         verdict = "outage"
@@ -87,20 +89,20 @@ def what_if(estate: Estate, loss: Loss) -> Prediction:
     return Prediction(verdict, quorums, effects, services, routes, gaps)
 
 
-def _check_names(estate: Estate, loss: Loss) -> None:
+def _check_names(inventory: Inventory, loss: Loss) -> None:
     servers = {
-        f"{facts.name}/{server.node}" for facts in estate.answered for server in facts.servers
+        f"{facts.name}/{server.node}" for facts in inventory.reachable for server in facts.servers
     }
     gateways = {
         name
-        for facts in estate.answered
+        for facts in inventory.reachable
         for kind in catalog.GATEWAY_KINDS
         for row in facts.kinds.get(kind, ())
         for name in gateway_names(facts.name, row)
     }
-    silent = tuple(f"{name}/" for name, facts in estate.datacenters.items() if facts is None)
+    silent = tuple(f"{name}/" for name, facts in inventory.datacenters.items() if facts is None)
     for noun, named, known in (
-        ("datacenter", loss.datacenters, set(estate.datacenters)),
+        ("datacenter", loss.datacenters, set(inventory.datacenters)),
         ("server", loss.servers, servers),
         ("gateway", loss.gateways, gateways),
     ):
@@ -119,18 +121,20 @@ def _outcome(before: Place, after: Place | None) -> str:
 
 
 class _Comparison:
-    """Compares the estate now with the estate after the loss. The worst outcomes come first."""
+    """Compares the inventory now with the inventory after the loss. The worst outcomes come first."""
 
-    def __init__(self, estate: Estate, loss: Loss) -> None:
-        self._estate, self._loss = estate, loss
-        self._remaining = [facts for facts in estate.answered if facts.name not in loss.datacenters]
-        self.now, self.then = Situation(estate, Loss()), Situation(estate, loss)
-        self.routes = Routes(estate)
+    def __init__(self, inventory: Inventory, loss: Loss) -> None:
+        self._inventory, self._loss = inventory, loss
+        self._remaining = [
+            facts for facts in inventory.reachable if facts.name not in loss.datacenters
+        ]
+        self.now, self.then = Situation(inventory, Loss()), Situation(inventory, loss)
+        self.routes = Routes(inventory)
 
     def changed_routes(self) -> list[ChangedRoute]:
         names = {
             go_lower(row.service.service)
-            for datacenter in self._estate.answered
+            for datacenter in self._inventory.reachable
             for row in datacenter.kinds.get(catalog.TYPICAL, ())
         } - {catalog.CONSUL_SERVICE}
         changed: dict[ChangedRoute, None] = {}
@@ -148,11 +152,11 @@ class _Comparison:
             key=lambda row: (OUTCOMES.index(row.outcome), row.destination, row.datacenter),
         )
 
-    def _affected(self, route: Route, before: Place, after: Place | None) -> list[ChangedRoute]:
+    def _affected(self, route: CallRoute, before: Place, after: Place | None) -> list[ChangedRoute]:
         """Groups the callers by where they arrive. Those that are lost or already denied are left out."""
 
         def admits(place: Place, source: str) -> bool:
-            return self._estate.decision(source, place.service, place.datacenter)[0] != DENY
+            return self._inventory.decision(source, place.service, place.datacenter)[0] != DENY
 
         groups: dict[Place | None, set[str]] = {} if route.callers else {after: set()}
         for row in route.callers:
@@ -181,7 +185,7 @@ class _Comparison:
                 key = route.before.datacenter, go_lower(route.before.service)
                 failovers.setdefault(key, []).append(route.after)
         changed = []
-        for home in self._estate.answered:
+        for home in self._inventory.reachable:
             for name, rows in home.services.items():
                 is_proxy = rows[0].service.kind in {catalog.CONNECT_PROXY, catalog.MESH_GATEWAY}
                 if not is_proxy and name != catalog.CONSUL_SERVICE:
@@ -189,7 +193,7 @@ class _Comparison:
         return sorted(changed, key=lambda row: (OUTCOMES.index(row.outcome), row.name))
 
     def _service(
-        self, home: Datacenter, rows: Instances, failovers: list[Place]
+        self, home: DatacenterFacts, rows: Instances, failovers: list[Place]
     ) -> list[ChangedService]:
         """Returns one row if the service loses instances. `failovers` are those of the routes to it."""
         name = rows[0].service.service
@@ -206,7 +210,7 @@ class _Comparison:
             outcome = FAILS_OVER
         return [ChangedService(name, home.name, outcome, before, 0, places, remains_in)]
 
-    def _configured_failovers(self, home: Datacenter, name: str) -> list[Place]:
+    def _configured_failovers(self, home: DatacenterFacts, name: str) -> list[Place]:
         """Returns where the service's resolver leads, whether or not a remaining service calls it."""
         if home.entry(SERVICE_RESOLVER, name) is None:
             return []
@@ -219,6 +223,6 @@ class _Comparison:
         return places
 
 
-def _count(situation: Situation, datacenter: Datacenter, service: str) -> int:
+def _count(situation: Situation, datacenter: DatacenterFacts, service: str) -> int:
     rows = datacenter.instances(service, connect=False)
     return sum(situation.is_healthy(datacenter.name, row) for row in rows)

@@ -67,7 +67,7 @@ def _about_server(server: Server) -> Iterator[Advice]:
         reason = f"{node} has not yet applied {unapplied} committed entries."
         remedy = "Give it more CPU, or limit writes with limits.request_limits."
         yield Advice(Severity.WARNING, "apply-behind", reason, remedy, node)
-    # A new snapshot is written before an old one is removed, so a large state needs more room.
+    # A new snapshot is written before an old one is removed, so a large state needs more space.
     if disk and disk.free_bytes < max(DISK_LOW_BYTES, disk.raft_bytes):
         severity = Severity.CRITICAL if disk.free_bytes < RESERVE_BYTES else Severity.WARNING
         reason = f"{node} has only {disk.free_bytes >> 20} MiB free in its data directory."

@@ -14,7 +14,7 @@ SILENT = "no-answer"
 CANNOT_PROBE = "cannot-probe"
 NO_SUCH_SERVER = "unknown-server"
 NO_SUCH_DATACENTER = "unknown-datacenter"
-"""The causes for which a question to a server fails."""
+"""The causes for which a request to a server fails."""
 
 
 class State(StrEnum):

@@ -1,6 +1,6 @@
 """Keeps the matrix of one token current for as long as requests wait for it.
 
-There is no loop in the background: the waiting requests start the questions that are due. Each datacenter
+There is no loop in the background: the waiting requests start the requests that are due. Each datacenter
 is asked on its own, so that a silent one does not delay the others.
 """
 
@@ -13,16 +13,16 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from proconsul.diagnostics.probes.client import ProbeClient
 from proconsul.diagnostics.probes.findings import View
-from proconsul.diagnostics.probes.matrix import PENDING, Matrix, Sighting, compose
-from proconsul.diagnostics.probes.questions import Questions
+from proconsul.diagnostics.probes.matrix import PENDING, Matrix, Observation, compose
 from proconsul.runtime.single_flight import SingleFlight, Spawn
 
 DATACENTERS_MAX = 64
 REFRESH_S = 2.0
-"""The pause between the answer of a datacenter and the next question."""
+"""The pause between the response of a datacenter and the next request."""
 TICK_S = 0.25
-"""How long a new matrix waits for answers, and how long it is reused."""
+"""How long a new matrix waits for responses, and how long it is reused."""
 COMPLETE_S = 20.0
 WAIT_S_MAX = 60.0
 
@@ -32,14 +32,14 @@ class LiveMatrix:
 
     def __init__(
         self,
-        questions: Questions,
+        client: ProbeClient,
         spawn: Spawn,
         wall: Callable[[], float] = time.time,
     ) -> None:
-        self._questions, self._spawn, self._wall = (questions, spawn, wall)
-        self._sightings: dict[str, Sighting] = {}
+        self._client, self._spawn, self._wall = (client, spawn, wall)
+        self._observations: dict[str, Observation] = {}
         self._polls: dict[str, SingleFlight[None]] = {}
-        """Has the same keys as `_sightings`, and always the agent's own datacenter."""
+        """Has the same keys as `_observations`, and always the agent's own datacenter."""
         self._listing = SingleFlight.of_task("matrix-datacenters", self._list, spawn, REFRESH_S)
         self._listed: list[str] = []
         self._matrix = SingleFlight.of_task("matrix", self._compose, spawn, TICK_S)
@@ -63,14 +63,14 @@ class LiveMatrix:
     async def _compose(self) -> tuple[int, Matrix]:
         clock = asyncio.get_running_loop().time
         if clock() - self._composed_at > REFRESH_S:  # nobody has looked, so all data are old
-            for name, last in self._sightings.items():
+            for name, last in self._observations.items():
                 if self._wall() - last.seen_at > REFRESH_S:
-                    self._sightings[name] = replace(last, view=View.PENDING, problem=PENDING)
+                    self._observations[name] = replace(last, view=View.PENDING, problem=PENDING)
         await asyncio.wait([self._listing.start()], timeout=TICK_S)
         self._follow_datacenters()
         await asyncio.wait([poll.start() for poll in self._polls.values()], timeout=TICK_S)
-        self._follow_datacenters()  # our own survey may have named more of them
-        matrix = compose(self._questions.home, dict(self._sightings), self._wall())
+        self._follow_datacenters()  # our own probe report may have named more of them
+        matrix = compose(self._client.home, dict(self._observations), self._wall())
         if matrix.fingerprint != self._fingerprint:
             # With the time as its base, the index still grows after the agent has restarted.
             self._index = max(self._index + 1, int(self._wall() * 1000))
@@ -78,33 +78,35 @@ class LiveMatrix:
         return self._index, matrix
 
     async def _list(self) -> None:
-        self._listed = (await self._questions.datacenters()).value or self._listed
+        self._listed = (await self._client.datacenters()).value or self._listed
 
     def _follow_datacenters(self) -> None:
-        """Adds and removes datacenters. Our own survey also knows those without a living server."""
-        home = self._questions.home
-        survey = self._sightings.get(home, Sighting()).survey
-        surveyed = [row.datacenter for row in survey.status.datacenters] if survey else []
-        names = [home, *sorted({*self._listed, *surveyed} - {home})]
+        """Adds and removes datacenters. Our own probe report also knows those without a living server."""
+        home = self._client.home
+        probe_report = self._observations.get(home, Observation()).probe_report
+        probed = [row.datacenter for row in probe_report.status.datacenters] if probe_report else []
+        names = [home, *sorted({*self._listed, *probed} - {home})]
         self.omitted = len(names[DATACENTERS_MAX:])
         wanted = set(names[:DATACENTERS_MAX])
         for name in self._polls.keys() - wanted:
-            del self._polls[name], self._sightings[name]
+            del self._polls[name], self._observations[name]
         for name in wanted - self._polls.keys():
-            self._sightings[name] = Sighting()
+            self._observations[name] = Observation()
             poll = partial(self._poll, name)
             self._polls[name] = SingleFlight.of_task(f"matrix-{name}", poll, self._spawn, REFRESH_S)
 
     async def _poll(self, name: str) -> None:
-        peers = await self._questions.peers(name)
-        survey = await self._questions.best_survey(name, peers)
-        if name not in self._sightings:
+        peers = await self._client.peers(name)
+        probe_report = await self._client.best_probe_report(name, peers)
+        if name not in self._observations:
             return
-        view = survey.problem.view if survey.problem else View.LIVE
+        view = probe_report.problem.view if probe_report.problem else View.LIVE
         if view is View.UNREACHABLE:
-            sighting = replace(self._sightings[name], view=view, problem=survey.problem)
+            observation = replace(self._observations[name], view=view, problem=probe_report.problem)
         elif view is View.DENIED:
-            sighting = Sighting(view, survey.problem)
+            observation = Observation(view, probe_report.problem)
         else:
-            sighting = Sighting(view, survey.problem, survey.value, peers.value or [], self._wall())
-        self._sightings[name] = sighting
+            observation = Observation(
+                view, probe_report.problem, probe_report.value, peers.value or [], self._wall()
+            )
+        self._observations[name] = observation

@@ -70,18 +70,18 @@ class Datacenter(Row, frozen=True):
 
 
 def is_cut(probe: DatacenterProbe) -> bool:
-    """Returns True if calls do not arrive. A refusal or a lack of a leader is an answer."""
+    """Returns True if calls do not arrive. A refusal or a lack of a leader is a response."""
     return not probe.reachable and probe.cause not in {Cause.ACL.value, Cause.NO_LEADER.value}
 
 
 def round_trip_ms(probe: DatacenterProbe) -> float | None:
-    """Returns the fastest call. The others may have waited behind the handshakes of the same survey."""
+    """Returns the fastest call. The others may have waited behind the handshakes of the same probe report."""
     times = [row.round_trip_ms for row in (probe, *probe.servers) if row.round_trip_ms is not None]
     return min(times, default=None)
 
 
 def link_finding(probe: DatacenterProbe) -> Finding:
-    """Judges the route from one datacenter to another."""
+    """Evaluates the route from one datacenter to another."""
     if not probe.reachable:
         return State.FAILS, Problem.of(probe)
     for part in (*(() if probe.is_direct else probe.local_gateways()), *probe.servers):
@@ -91,7 +91,7 @@ def link_finding(probe: DatacenterProbe) -> Finding:
 
 
 def servers(probe: DatacenterProbe, leader: str, *, from_inside: bool) -> list[Server]:
-    """Judges the servers of a datacenter. A server behind a broken route may well be running."""
+    """Evaluates the servers of a datacenter. A server behind a broken route may well be running."""
     rows = []
     for server in sorted(probe.servers, key=lambda server: server.node):
         state = State.FAILS if from_inside or server.cause in _OF_THE_SERVER else State.UNKNOWN
@@ -101,7 +101,8 @@ def servers(probe: DatacenterProbe, leader: str, *, from_inside: bool) -> list[S
 
 
 def own_gateways(probe: DatacenterProbe, registered: Sequence[RegisteredGateway]) -> list[Gateway]:
-    """Judges gateways by the probes of their own datacenter, which notice a failure before the checks do."""
+    """Evaluates gateways by the probes of their own datacenter, which notice a failure before the checks
+    do."""
     failed = {row.address: Problem.of(row) for row in probe.local_gateways() if not row.reachable}
     rows = [
         gateway_row(gateway, (State.FAILS, failed[gateway.address]))
@@ -114,7 +115,7 @@ def own_gateways(probe: DatacenterProbe, registered: Sequence[RegisteredGateway]
 
 
 def far_gateways(probe: DatacenterProbe, registered: Sequence[RegisteredGateway]) -> list[Gateway]:
-    """Judges the gateways of a datacenter that does not report, by the route that leads through them."""
+    """Evaluates the gateways of a datacenter that does not report, by the route that leads through them."""
     if not is_cut(probe) or probe.cause in _BEHIND_THE_GATEWAY:
         return [gateway_row(gateway, _checked(gateway)) for gateway in registered]
     are_gone = probe.cause == Cause.REMOTE_GATEWAY_UNREACHABLE.value
@@ -138,7 +139,7 @@ def gateway_row(gateway: RegisteredGateway, finding: Finding) -> Gateway:
 
 
 def replication(replica: ReplicaProgress, to_primary: DatacenterProbe | None) -> Replication:
-    """Judges one kind. Its blocking query may not have noticed yet that the primary is cut off."""
+    """Evaluates one kind. Its blocking query may not have noticed yet that the primary is cut off."""
     known, error = (replica.kind, replica.index, replica.last_success), replica.last_error
     if not replica.running:
         reason = "Only the leader replicates, and no leader has reported."

@@ -1,5 +1,5 @@
-"""The path test. It selects from the survey of the source's server, and asks `diagnostics/explanation` about
-services."""
+"""The path test. It selects from the probe report of the source's server, and asks `diagnostics/explanation`
+about services."""
 
 from __future__ import annotations
 
@@ -12,28 +12,28 @@ from proconsul.diagnostics.explanation.facts import Call, Facts
 from proconsul.diagnostics.explanation.instances import instances_hop
 from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, mixed, worst
 from proconsul.diagnostics.probes import findings
+from proconsul.diagnostics.probes.client import ProbeClient
 from proconsul.diagnostics.probes.findings import Problem
 from proconsul.diagnostics.probes.matrix import not_known
 from proconsul.diagnostics.probes.path_ends import End
 from proconsul.diagnostics.probes.path_hops import connection_hops, failed
-from proconsul.diagnostics.probes.questions import Questions
 from proconsul.domain.errors import ACL_NOT_FOUND
 from proconsul.federation.reports import DatacenterProbe, ServerProbe
 from proconsul.federation.status_causes import Cause
 
 
 class PathTest:
-    """One test. `facts(call)` returns empty facts with the caller's rights."""
+    """One test. `facts(call)` returns empty facts with the caller's permissions."""
 
     def __init__(
         self,
         source: End,
         to: End,
-        questions: Questions,
+        client: ProbeClient,
         facts: Callable[[Call], Facts],
     ) -> None:
-        self._source, self._to, self._questions = source, to, questions
-        self._here = source.datacenter or questions.home
+        self._source, self._to, self._client = source, to, client
+        self._here = source.datacenter or client.home
         self._facts = facts(Call(source.service, to.service, self._here, to.datacenter))
 
     async def run(self) -> Report:
@@ -41,7 +41,7 @@ class PathTest:
         source, to = self._source, self._to
         if source.service and to.service:
             return replace(await self._between_services(), source=source.text, destination=to.text)
-        there = to.datacenter or self._questions.home
+        there = to.datacenter or self._client.home
         first = [await self._instances(source.service, self._here)] if source.service else []
         paths = await self._between_servers(there)
         last = [await self._instances(to.service, there)] if to.service else []
@@ -54,7 +54,7 @@ class PathTest:
 
     async def _between_services(self) -> Report:
         facts, wanted = self._facts, self._to.datacenter
-        asking = (self._questions.token, self._questions.rpc)
+        asking = (self._client.token, self._client.rpc)
         report = await explain(facts, *asking)
         if wanted and report.problem and report.problem.cause == "no-upstream":
             # No upstream names that datacenter, but a redirect or a failover may lead there.
@@ -73,20 +73,20 @@ class PathTest:
         return await collect(
             lambda facts: instances_hop(facts, service, datacenter),
             self._facts,
-            self._questions.token,
-            self._questions.rpc,
+            self._client.token,
+            self._client.rpc,
         )
 
     async def _between_servers(self, there: str) -> list[Path]:
         """Returns at least one used path."""
-        here, questions = self._here, self._questions
+        here, client = self._here, self._client
         if self._source.server:
-            reply = await questions.survey(here, self._source.server)
+            reply = await client.probe_report(here, self._source.server)
         else:
-            reply = await questions.best_survey(here, await questions.peers(here))
+            reply = await client.best_probe_report(here, await client.peers(here))
         if reply.value is None:
             assert reply.problem is not None
-            return [_path(there, [_unanswered(Hop("source", here), reply.problem)])]
+            return [_path(there, [_unknown_hop(Hop("source", here), reply.problem)])]
         status = reply.value.status
         source = Hop("source", here).works(f"The server {status.node} makes the connection.")
         if (probe := status.towards(there)) is None:
@@ -120,20 +120,20 @@ class PathTest:
         ]
 
     async def _accepted(self, probe: DatacenterProbe) -> Hop:
-        """Judges whether the destination serves a call that has arrived."""
+        """Evaluates whether the destination serves a call that has arrived."""
         there = probe.datacenter
         hop = Hop("rights", there)
         if probe.cause == Cause.ACL.value:
             return failed(hop, Problem.of(probe))
         if probe.cause == Cause.NO_LEADER.value and not self._to.server:
             return failed(Hop("leader", there), Problem.of(probe))
-        problem = (await self._questions.peers(there)).problem
+        problem = (await self._client.peers(there)).problem
         if problem is None:
             return hop.works(f"{there} accepts the token of this request.")
         if problem.cause != findings.DENIED:
             return hop.unknown(problem.cause, problem.reason, problem.remedy)
-        judged = hop.fails if ACL_NOT_FOUND in problem.reason else hop.depends
-        return judged(problem.cause, problem.reason, problem.remedy)
+        conclude = hop.fails if ACL_NOT_FOUND in problem.reason else hop.depends
+        return conclude(problem.cause, problem.reason, problem.remedy)
 
 
 def _gateway(server: ServerProbe, probe: DatacenterProbe) -> str:
@@ -146,7 +146,7 @@ def _gateway(server: ServerProbe, probe: DatacenterProbe) -> str:
     return next(same, peer.address) if peer.alpn else ""
 
 
-def _unanswered(hop: Hop, problem: Problem) -> Hop:
+def _unknown_hop(hop: Hop, problem: Problem) -> Hop:
     if problem.cause in {findings.NO_SUCH_SERVER, findings.NO_SUCH_DATACENTER}:
         return failed(hop, problem)
     remedy = problem.remedy

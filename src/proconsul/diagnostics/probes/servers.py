@@ -12,8 +12,8 @@ from functools import partial
 from msgspec.structs import replace
 
 from proconsul.diagnostics.probes.advice import advise
+from proconsul.diagnostics.probes.client import ProbeClient, ProbeResult, leader_of
 from proconsul.diagnostics.probes.findings import Problem, State, View, worst
-from proconsul.diagnostics.probes.questions import Questions, Reply, leader_of
 from proconsul.diagnostics.probes.server_rows import (
     Advice,
     Autopilot,
@@ -40,20 +40,20 @@ _STATES = {
 class ServerOverviews:
     """The overviews for one token. `wall` returns Unix seconds."""
 
-    def __init__(self, questions: Questions, wall: Callable[[], float] = time.time) -> None:
-        self._questions, self._wall = questions, wall
+    def __init__(self, client: ProbeClient, wall: Callable[[], float] = time.time) -> None:
+        self._client, self._wall = client, wall
         self._last: dict[str, tuple[float, Overview]] = {}
         """Has only datacenters that have answered, so invented names cannot fill it."""
 
     async def get(self, datacenter: str) -> Overview:
         """Returns the present overview, or the last one with its age if the datacenter is silent."""
-        peers = await self._questions.peers(datacenter)
+        peers = await self._client.peers(datacenter)
         if peers.problem:
             # A server that has seen no leader since its start refuses even stale reads.
-            details = (await self._questions.details(datacenter, "")).value
+            details = (await self._client.details(datacenter, "")).value
             if details is None:
                 return self._last_known(datacenter, peers.problem)
-            peers = Reply(details.peers[:SERVERS_MAX])
+            peers = ProbeResult(details.peers[:SERVERS_MAX])
         overview = await self._collect(datacenter, peers.value or [])
         advice = advise(overview)
         state = worst(_STATES[item.severity] for item in advice)
@@ -64,15 +64,15 @@ class ServerOverviews:
     async def _collect(self, datacenter: str, peers: list[RaftServer]) -> Overview:
         health, settings, *details = await concurrently(
             [
-                partial(self._questions.read, methods.OPERATOR_SERVER_HEALTH, datacenter),
+                partial(self._client.read, methods.OPERATOR_SERVER_HEALTH, datacenter),
                 partial(
-                    self._questions.read, methods.OPERATOR_AUTOPILOT_GET_CONFIGURATION, datacenter
+                    self._client.read, methods.OPERATOR_AUTOPILOT_GET_CONFIGURATION, datacenter
                 ),
-                *(partial(self._questions.details, datacenter, peer.node) for peer in peers),
+                *(partial(self._client.details, datacenter, peer.node) for peer in peers),
             ]
         )
         voters = sum(peer.voter for peer in peers)
-        is_judged = health.value and health.value.servers  # a new leader needs a moment
+        has_health = health.value and health.value.servers  # a new leader needs a moment
         return Overview(
             datacenter,
             seen_at=rfc3339(self._wall()),
@@ -80,10 +80,10 @@ class ServerOverviews:
             leader=leader_of(peers),
             voters=voters,
             quorum=voters // 2 + 1,
-            failure_tolerance=health.value.failure_tolerance if is_judged else None,
+            failure_tolerance=health.value.failure_tolerance if has_health else None,
             autopilot=Autopilot.of(settings.value) if settings.value else None,
             servers=[
-                _server(peer, health.value.of(peer.id) if is_judged else None, own)
+                _server(peer, health.value.of(peer.id) if has_health else None, own)
                 for peer, own in sorted(
                     zip(peers, details, strict=True), key=lambda pair: pair[0].node
                 )
@@ -104,7 +104,9 @@ class ServerOverviews:
         )
 
 
-def _server(peer: RaftServer, health: ServerHealth | None, reply: Reply[ServerDetails]) -> Server:
+def _server(
+    peer: RaftServer, health: ServerHealth | None, reply: ProbeResult[ServerDetails]
+) -> Server:
     state, problem = _state(health, reply.problem), reply.problem
     row = Server(peer.node, peer.id, peer.address, peer.leader, peer.voter, state, problem=problem)
     if health:

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
+from proconsul.diagnostics.probes.client import ProbeClient
 from proconsul.diagnostics.probes.live_matrix import LiveMatrix
-from proconsul.diagnostics.probes.questions import Questions
 from proconsul.diagnostics.probes.servers import ServerOverviews
 from proconsul.domain.errors import RETRY_ELSEWHERE, DomainError
 from proconsul.rpc.caller import RpcCaller
@@ -22,7 +22,7 @@ TOKENS_MAX = 32
 
 @dataclass(slots=True)
 class Viewer:
-    """The reports of one token, and the number of its requests that are under way."""
+    """The reports of one token, and the number of its requests that are in flight."""
 
     matrix: LiveMatrix
     servers: ServerOverviews
@@ -30,7 +30,7 @@ class Viewer:
 
 
 class Viewers:
-    """At most `TOKENS_MAX` viewers. The one that has been idle for longest makes room for a new one."""
+    """At most `TOKENS_MAX` viewers. The one that has been idle for longest is evicted for a new one."""
 
     def __init__(self, home: str, rpc: RpcCaller, spawn: Spawn) -> None:
         self._home, self._rpc, self._spawn = home, rpc, spawn
@@ -38,7 +38,7 @@ class Viewers:
 
     @contextmanager
     def of(self, token: str) -> Iterator[Viewer]:
-        """Yields the token's viewer for one request. Raises `DomainError` if there is no room."""
+        """Yields the token's viewer for one request. Raises `DomainError` if there is no capacity."""
         viewer = self._viewers.pop(token) if token in self._viewers else self._new(token)
         self._viewers[token] = viewer  # the most recent one comes last
         viewer.requests += 1
@@ -53,5 +53,5 @@ class Viewers:
             if not idle:
                 raise DomainError(f"{TOKENS_MAX} tokens follow the federation: {RETRY_ELSEWHERE}")
             del self._viewers[idle[0]]
-        questions = Questions(self._rpc, token, self._home)
-        return Viewer(LiveMatrix(questions, self._spawn), ServerOverviews(questions))
+        client = ProbeClient(self._rpc, token, self._home)
+        return Viewer(LiveMatrix(client, self._spawn), ServerOverviews(client))

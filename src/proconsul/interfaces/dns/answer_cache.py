@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from proconsul.agent.agent import Agent
-from proconsul.interfaces.dns.reply import Reply
+from proconsul.interfaces.dns.reply import DnsReply
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.interfaces.dns.srv_pool import SrvPool, srv_pool
 from proconsul.util.clock import Rng
@@ -56,21 +56,21 @@ class AnswerCache:
     ) -> None:
         self._agent, self._settings, self._token = agent, settings, token
         self._rng, self._clock = rng, clock
-        self._moment: tuple[int | None, int, str] = (-1, 0, "")
-        """The state for which the answers are valid: see `moment`."""
+        self._version: tuple[int | None, int, str] = (-1, 0, "")
+        """The state for which the answers are valid: see `version`."""
         self._answers: dict[tuple[bytes, bool], bytes | Pool | SrvPool | None] = {}
         """None marks a question that came once, and whose answer is too expensive to be stored for that."""
-        self._room = BYTES_MAX
+        self._free_bytes = BYTES_MAX
 
-    def moment(self) -> tuple[int | None, int, str]:
+    def version(self) -> tuple[int | None, int, str]:
         """Returns the version of the state, the second and the token. Answers are valid for these only."""
         return self._agent.state_version(), int(self._clock()), self._token()
 
     def get(self, request: bytes, tcp: bool) -> bytes | None:
         """Returns the answer if it is stored and still valid."""
-        moment = self.moment()
-        if moment != self._moment:
-            self._moment, self._room = moment, BYTES_MAX
+        version = self.version()
+        if version != self._version:
+            self._version, self._free_bytes = version, BYTES_MAX
             self._answers.clear()
             return None
         found = self._answers.get((question_key(request), tcp))
@@ -87,26 +87,26 @@ class AnswerCache:
         )
 
     def put(
-        self, request: bytes, tcp: bool, reply: Reply, answer: bytes, edns: dns.Edns | None
+        self, request: bytes, tcp: bool, reply: DnsReply, answer: bytes, edns: dns.Edns | None
     ) -> None:
-        """Stores an answer that was made at the present moment, if other clients may get it, too."""
-        if self._moment[0] is None or not reply.is_repeatable or len(request) > REQUEST_BYTES_MAX:
+        """Stores an answer that was made for the current `version`, if other clients may get it, too."""
+        if self._version[0] is None or not reply.is_repeatable or len(request) > REQUEST_BYTES_MAX:
             return
         key = question_key(request), tcp
-        kept: bytes | Pool | SrvPool | None = answer[2:]
+        cached: bytes | Pool | SrvPool | None = answer[2:]
         size = len(answer) + len(request)
         if reply.choices > 1:
-            kept = None
+            cached = None
             size += len(reply.pool) * _RECORD_BYTES
             is_ready = reply.entries is not None  # other records have to be encoded first
-            if (is_ready or key in self._answers) and size <= self._room:
-                kept = self._pool(reply, answer, tcp, edns)
-        if size <= self._room and (len(self._answers) < ENTRIES_MAX or key in self._answers):
-            self._room -= size if kept is not None else len(request)
-            self._answers[key] = kept
+            if (is_ready or key in self._answers) and size <= self._free_bytes:
+                cached = self._pool(reply, answer, tcp, edns)
+        if size <= self._free_bytes and (len(self._answers) < ENTRIES_MAX or key in self._answers):
+            self._free_bytes -= size if cached is not None else len(request)
+            self._answers[key] = cached
 
     def _pool(
-        self, reply: Reply, answer: bytes, tcp: bool, edns: dns.Edns | None
+        self, reply: DnsReply, answer: bytes, tcp: bool, edns: dns.Edns | None
     ) -> Pool | SrvPool | None:
         if reply.pool:
             return _pool(reply, answer)
@@ -123,7 +123,7 @@ def question_key(request: bytes) -> bytes:
     return request[2 : dns.HEADER_BYTES] + request[dns.HEADER_BYTES : end].lower() + request[end:]
 
 
-def _pool(reply: Reply, answer: bytes) -> Pool | None:
+def _pool(reply: DnsReply, answer: bytes) -> Pool | None:
     """Returns None if the records differ in size, or if `trim` had to find out how many fit."""
     held = len(reply.answer)
     if len(reply.pool) > POOL_MAX:

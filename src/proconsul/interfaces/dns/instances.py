@@ -19,7 +19,7 @@ _SRV = struct.Struct("!HHH")
 PRIORITY = 1
 
 
-class Instance(NamedTuple):
+class InstanceRecords(NamedTuple):
     """The records that one instance adds to an answer. Of instances with equal keys, one is shown.
 
     With an `alias`, the records to which the alias leads are still missing.
@@ -29,11 +29,11 @@ class Instance(NamedTuple):
     additional: tuple[Record, ...]
     key: Hashable
     alias: Name | None = None
-    own_address: Instance | None = None
+    own_address: InstanceRecords | None = None
     """The instance to use if the alias is the name in the question, which would lead to itself."""
 
 
-_NOTHING = Instance((), (), None)
+_NOTHING = InstanceRecords((), (), None)
 
 
 class Shape(NamedTuple):
@@ -56,9 +56,9 @@ def node_name(shape: Shape, node: Node) -> Name:
     return dns.name_of(f"{node.node}.node.{shape.datacenter}.{shape.settings.domain_text}")
 
 
-def instances_of(shape: Shape, rows: Iterable[CheckServiceNode]) -> Steps[list[Instance]]:
+def instances_of(shape: Shape, rows: Iterable[CheckServiceNode]) -> Steps[list[InstanceRecords]]:
     """Returns the instances of the rows. Rows without records or without a valid name are left out."""
-    found: list[Instance] = []
+    found: list[InstanceRecords] = []
     meta_of: dict[str, tuple[Record, ...]] = {}
     has_meta = shape.qtype == dns.SRV and shape.settings.node_meta_txt
     for row in rows:
@@ -77,7 +77,7 @@ def instances_of(shape: Shape, rows: Iterable[CheckServiceNode]) -> Steps[list[I
     return found
 
 
-def _instance(shape: Shape, row: CheckServiceNode) -> Instance | None:
+def _instance(shape: Shape, row: CheckServiceNode) -> InstanceRecords | None:
     settings, qtype = shape.settings, shape.qtype
     own = addresses.service_address(settings, shape.datacenter, row.service, qtype)
     of_node = addresses.node_address(settings, row.node, qtype)
@@ -96,28 +96,28 @@ def _instance(shape: Shape, row: CheckServiceNode) -> Instance | None:
     return _aliased(shape, row, own, node_ip)
 
 
-def _at_node(shape: Shape, row: CheckServiceNode, ip: bytes) -> Instance | None:
+def _at_node(shape: Shape, row: CheckServiceNode, ip: bytes) -> InstanceRecords | None:
     if shape.qtype != dns.SRV:
         return _plain(shape, ip)
     return _srv_instance(shape, row, node_name(shape, row.node), ip)
 
 
-def _at_address(shape: Shape, row: CheckServiceNode, ip: bytes) -> Instance | None:
+def _at_address(shape: Shape, row: CheckServiceNode, ip: bytes) -> InstanceRecords | None:
     if shape.qtype != dns.SRV:
         return _plain(shape, ip)
     name = dns.name_of(f"{ip.hex()}.addr.{shape.datacenter}.{shape.settings.domain_text}")
     return _srv_instance(shape, row, name, ip)
 
 
-def _plain(shape: Shape, ip: bytes) -> Instance | None:
+def _plain(shape: Shape, ip: bytes) -> InstanceRecords | None:
     record = address_record(None, ip, shape.qtype, shape.ttl)
-    return None if record is None else Instance((record,), (), ip)
+    return None if record is None else InstanceRecords((record,), (), ip)
 
 
-def _srv_instance(shape: Shape, row: CheckServiceNode, target: Name, ip: bytes) -> Instance:
+def _srv_instance(shape: Shape, row: CheckServiceNode, target: Name, ip: bytes) -> InstanceRecords:
     address = address_record(target, ip, dns.SRV, shape.ttl)
     own = () if address is None else (address,)
-    return Instance((_srv(shape, row, target),), own, _srv_key(shape, row))
+    return InstanceRecords((_srv(shape, row, target),), own, _srv_key(shape, row))
 
 
 def _srv(shape: Shape, row: CheckServiceNode, target: Name) -> Record:
@@ -134,18 +134,20 @@ def _srv_key(shape: Shape, row: CheckServiceNode) -> Hashable:
 
 def _aliased(
     shape: Shape, row: CheckServiceNode, host: str, node_ip: bytes | None
-) -> Instance | None:
+) -> InstanceRecords | None:
     alias = dns.name_of(host)
     fallback = None if node_ip is None else _at_node(shape, row, node_ip) or _NOTHING
     if shape.qtype == dns.SRV:
-        return Instance((_srv(shape, row, alias),), (), _srv_key(shape, row), alias, fallback)
+        return InstanceRecords(
+            (_srv(shape, row, alias),), (), _srv_key(shape, row), alias, fallback
+        )
     record = Record(None, dns.CNAME, shape.ttl, (alias,))
-    return Instance((record,), (), alias, alias, fallback)
+    return InstanceRecords((record,), (), alias, alias, fallback)
 
 
-def _with_meta(instance: Instance, meta: tuple[Record, ...]) -> Instance:
+def _with_meta(instance: InstanceRecords, meta: tuple[Record, ...]) -> InstanceRecords:
     answer, additional, key, alias, own = instance
-    return Instance(answer, additional + meta, key, alias, own and _with_meta(own, meta))
+    return InstanceRecords(answer, additional + meta, key, alias, own and _with_meta(own, meta))
 
 
 def meta_records(name: Name | None, node: Node, ttl: int) -> list[Record]:

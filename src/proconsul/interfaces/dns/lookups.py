@@ -1,4 +1,4 @@
-"""The RPCs behind answers. They are answered at once if possible, and never staler than allowed."""
+"""The RPCs behind answers. They are answered synchronously if possible, and never staler than allowed."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ from proconsul.wire import dns
 
 STALE_NS = 5_000_000_000
 """Answers that are older than this are counted in a metric."""
-ALIASES_AT_ONCE = 4
+ALIASES_PER_BATCH = 4
 """A question lets other clients go first after this many aliases."""
 
 
 class MustWait(Exception):
-    """The answer is not available at once. The question has to be repeated in a task."""
+    """The answer is not available synchronously. The question has to be repeated in a task."""
 
 
 class Calls:
@@ -41,19 +41,19 @@ class Calls:
 
     def __init__(self, agent: Agent) -> None:
         self.agent = agent
-        self._in_progress: dict[tuple[Method, bytes], asyncio.Future[Any]] = {}
+        self._in_flight: dict[tuple[Method, bytes], asyncio.Future[Any]] = {}
 
     async def call(self, method: Method[QueryT, ResponseT], request: QueryT) -> ResponseT:
         """Makes the RPC, or waits for an equal one. Raises `ProconsulError`, `TimeoutError`."""
         if not request.allow_stale:
             return await self.agent.rpc(method, request)
         key = method, msgspec.msgpack.encode(request)
-        other: asyncio.Future[ResponseT] | None = self._in_progress.get(key)
+        other: asyncio.Future[ResponseT] | None = self._in_flight.get(key)
         if other is not None:
             await asyncio.wait([other])
             if not other.cancelled():
                 return other.result()
-        mine = self._in_progress[key] = asyncio.get_running_loop().create_future()
+        mine = self._in_flight[key] = asyncio.get_running_loop().create_future()
         try:
             answer = await self.agent.rpc(method, request)
         except (ProconsulError, TimeoutError) as error:
@@ -65,8 +65,8 @@ class Calls:
             return answer
         finally:
             mine.cancel()  # has no effect if the future is done
-            if self._in_progress.get(key) is mine:
-                del self._in_progress[key]
+            if self._in_flight.get(key) is mine:
+                del self._in_flight[key]
 
 
 class Lookups:
@@ -85,7 +85,7 @@ class Lookups:
     async def before_alias(self) -> None:
         """Lets other clients go first if the question has followed several aliases already."""
         self._aliases += 1
-        if self._aliases % ALIASES_AT_ONCE == 0:
+        if self._aliases % ALIASES_PER_BATCH == 0:
             if self.now:
                 raise MustWait
             await checkpoint()

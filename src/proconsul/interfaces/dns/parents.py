@@ -39,7 +39,7 @@ log = logging.getLogger("proconsul.dns")
 
 INDEXES_MAX = 256
 ELSEWHERE_S = 1.0
-"""How long names from other servers and names of prepared queries are remembered."""
+"""How long names from other servers and names of prepared queries are cached."""
 NAMES_MAX = 100_000
 """The most names in one index. Further names are treated as missing."""
 
@@ -107,7 +107,7 @@ class Parents:
     async def _names(
         self,
         key: Hashable,
-        ask: Callable[[], Any],
+        fetch: Callable[[], Any],
         names_of: Callable[[Any], Iterator[Iterable[str]]],
         lookups: Lookups,
     ) -> set[str]:
@@ -115,7 +115,7 @@ class Parents:
         if known is not None and self._clock() < known.until:
             lookups.is_own = False
             return await known.names
-        rows = await ask()
+        rows = await fetch()
         if (
             not rows and names_of == self._tags
         ):  # clients may invent names, which must not displace others

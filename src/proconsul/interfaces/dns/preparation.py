@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 from proconsul.domain.catalog import CheckServiceNode
 from proconsul.interfaces.dns import addresses
-from proconsul.interfaces.dns.instances import Instance, Shape, instances_of
-from proconsul.interfaces.dns.srv_entries import Entries, entries_of
+from proconsul.interfaces.dns.instances import InstanceRecords, Shape, instances_of
+from proconsul.interfaces.dns.srv_entries import SrvEntries, entries_of
 from proconsul.runtime.scheduler import unlimited
 from proconsul.runtime.single_flight import SingleFlight
 from proconsul.util.steps import Steps, chosen
@@ -27,12 +27,12 @@ class Prepared(NamedTuple):
 
     any_rows: bool
     """True if there are healthy instances."""
-    instances: list[Instance]
+    instances: list[InstanceRecords]
     plain: bool
     """True if the instances are only different addresses, so that any choice of them is an answer."""
     address_bytes: int
     """The size of each of these addresses, or 0 if there are several sizes."""
-    entries: Entries | None
+    entries: SrvEntries | None
     """The encoded instances, for SRV records."""
 
 
@@ -41,7 +41,7 @@ class Preparation:
 
     def __init__(self, *, only_passing: bool) -> None:
         self._only_passing = only_passing
-        self._kept: dict[Hashable, tuple[list[CheckServiceNode], SingleFlight[Prepared]]] = {}
+        self._cache: dict[Hashable, tuple[list[CheckServiceNode], SingleFlight[Prepared]]] = {}
         """The rows and the result for each question."""
         self._row_count = 0
 
@@ -62,19 +62,19 @@ class Preparation:
         While the state does not change, the rows are the same list. After changes of other services they
         are another list of the same objects, which is quick to compare.
         """
-        kept = self._kept.get(key) if key is not None and rows else None
-        if kept is not None and rows and _are_same(kept[0], rows):
-            self._kept[key] = rows, kept[1]
+        cached = self._cache.get(key) if key is not None and rows else None
+        if cached is not None and rows and _are_same(cached[0], rows):
+            self._cache[key] = rows, cached[1]
             with unlimited():
-                return await kept[1]
+                return await cached[1]
         steps = partial(self._convert, shape, rows or [], healthy=healthy, ordered=ordered)
         work = SingleFlight.of_steps(steps)
         if key is not None and rows:
             self._row_count += len(rows)
-            if len(self._kept) >= PREPARED_MAX or self._row_count > PREPARED_ROWS_MAX:
-                self._kept.clear()
+            if len(self._cache) >= PREPARED_MAX or self._row_count > PREPARED_ROWS_MAX:
+                self._cache.clear()
                 self._row_count = len(rows)
-            self._kept[key] = rows, work
+            self._cache[key] = rows, work
         with unlimited():
             return await work
 

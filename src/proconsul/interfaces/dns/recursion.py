@@ -41,7 +41,7 @@ class Recursion:
         The question gets a new random id, because an attacker may know the client's.
         """
         for recursor in self._settings.recursors:
-            answer = await self._asked(request, question, recursor, tcp=tcp)
+            answer = await self._exchange_with(request, question, recursor, tcp=tcp)
             if answer is None:
                 continue
             rcode = answer[3] & dns.RCODE_MASK
@@ -61,13 +61,13 @@ class Recursion:
         question = dns.Question(name, dns.A)
         request = dns.encode(0, dns.RD, question)
         for recursor in self._settings.recursors:
-            answer = await self._asked(request, question, recursor, tcp=False)
+            answer = await self._exchange_with(request, question, recursor, tcp=False)
             if answer is not None and answer[3] & dns.RCODE_MASK in _ANSWERS:
                 return dns.decode(answer, _RECORDS_MAX).answer
         self._log.error("all resolvers failed for name: name=%s", dns.text_of(name))
         return []
 
-    async def _asked(
+    async def _exchange_with(
         self, request: bytes, question: dns.Question, recursor: tuple[str, int], *, tcp: bool
     ) -> bytes | None:
         own_id = self._rng.getrandbits(16).to_bytes(2, "big")

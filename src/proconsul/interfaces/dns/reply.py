@@ -7,9 +7,9 @@ from itertools import chain
 
 from msgspec import Struct, field
 
-from proconsul.interfaces.dns.instances import Instance
+from proconsul.interfaces.dns.instances import InstanceRecords
 from proconsul.interfaces.dns.settings import DnsSettings
-from proconsul.interfaces.dns.srv_entries import Entries
+from proconsul.interfaces.dns.srv_entries import SrvEntries
 from proconsul.wire import dns
 from proconsul.wire.dns import Name, Record
 
@@ -32,7 +32,7 @@ _ROUGHNESS = 64
 UDP_SPARE = 7
 
 
-class Reply(Struct):
+class DnsReply(Struct):
     """The sections of one answer. Records without a name have the name of the question."""
 
     question: dns.Question
@@ -44,11 +44,11 @@ class Reply(Struct):
     additional: list[Record] = field(default_factory=list)
     is_repeatable: bool = True
     """True if all clients with the same question may get this answer until the state changes."""
-    pool: Sequence[Instance] = ()
+    pool: Sequence[InstanceRecords] = ()
     """The instances from which the answer was drawn at random, if it has only their addresses."""
     drawn: int = 0
     """The number of instances that were drawn."""
-    entries: Entries | None = None
+    entries: SrvEntries | None = None
     """The encoded instances from which SRV records were drawn, if they are simple enough."""
     choices: int = 0
     """The number of instances from which the answer was drawn."""
@@ -85,15 +85,15 @@ def addresses_max(
 
     If the size is 0, addresses differ in size and the result is a little too high.
     """
-    room = bytes_max(edns, tcp=tcp) - (0 if tcp else UDP_SPARE)
-    room -= dns.HEADER_BYTES + dns.name_bytes(question.name) + 4
+    free_bytes = bytes_max(edns, tcp=tcp) - (0 if tcp else UDP_SPARE)
+    free_bytes -= dns.HEADER_BYTES + dns.name_bytes(question.name) + 4
     if not size or not compress:
-        return room // (RECORD_BYTES_MIN + 4) + 1
-    return max(room // (RECORD_BYTES_MIN + size), 1)
+        return free_bytes // (RECORD_BYTES_MIN + 4) + 1
+    return max(free_bytes // (RECORD_BYTES_MIN + size), 1)
 
 
 def trim(
-    reply: Reply, settings: DnsSettings, edns: dns.Edns | None, *, tcp: bool, dropped: bool
+    reply: DnsReply, settings: DnsSettings, edns: dns.Edns | None, *, tcp: bool, dropped: bool
 ) -> None:
     """Removes what does not fit, and marks the answer as truncated if the settings ask for that.
 
@@ -121,25 +121,25 @@ def trim(
         reply.truncated = True
 
 
-def _fit(reply: Reply, limit: int, nominal: int, compress: bool) -> None:
+def _fit(reply: DnsReply, limit: int, nominal: int, compress: bool) -> None:
     """Removes records until the answer fits. At least one stays, whatever its size."""
     if len(reply.answer) <= 1 or reply.size(False, 0) <= limit:
         return
     known = _Additional.of(reply)
     while len(reply.answer) > 1:
-        over = _roughly(reply, compress) - nominal
+        over = _estimate_bytes(reply, compress) - nominal
         if over <= BINARY_BEYOND + _ROUGHNESS:
             over = reply.size(compress, limit) - nominal
             if over <= limit - nominal:
                 return
         count = -1
         if over > BINARY_BEYOND:
-            count = _most(reply, nominal, known, compress)
+            count = _count_fitting(reply, nominal, known, compress)
         del reply.answer[count:]
         known.sync(reply)
 
 
-def _roughly(reply: Reply, compress: bool) -> int:
+def _estimate_bytes(reply: DnsReply, compress: bool) -> int:
     """Returns the size as if each record's own name were compressed. It is usually a lower bound."""
     if not compress:
         return reply.size(False, 0)
@@ -147,7 +147,7 @@ def _roughly(reply: Reply, compress: bool) -> int:
     return _empty_bytes(reply) + sum(map(_short_bytes, records))
 
 
-def _empty_bytes(reply: Reply) -> int:
+def _empty_bytes(reply: DnsReply) -> int:
     return dns.HEADER_BYTES + dns.name_bytes(reply.question.name) + 4
 
 
@@ -155,7 +155,7 @@ def _short_bytes(record: Record) -> int:
     return dns.record_bytes(record._replace(name=()), ()) + 1
 
 
-def _most(reply: Reply, at_most: int, known: _Additional, compress: bool) -> int:
+def _count_fitting(reply: DnsReply, at_most: int, known: _Additional, compress: bool) -> int:
     """Returns how many records fit together with the additional ones. It corrects an estimate."""
     whole = reply.answer
 
@@ -166,11 +166,11 @@ def _most(reply: Reply, at_most: int, known: _Additional, compress: bool) -> int
 
     records = [*whole, *reply.additional]
     sizes = dict(zip(map(id, records), _sizes(reply, records, compress), strict=True))
-    count, room = 0, at_most - _empty_bytes(reply)
+    count, free_bytes = 0, at_most - _empty_bytes(reply)
     counted: set[Name] = set()
     for record in whole:
-        room -= sum(sizes[id(part)] for part in (record, *known.needed(record, counted)))
-        if room < 0:
+        free_bytes -= sum(sizes[id(part)] for part in (record, *known.needed(record, counted)))
+        if free_bytes < 0:
             break
         count += 1
     try:
@@ -183,7 +183,7 @@ def _most(reply: Reply, at_most: int, known: _Additional, compress: bool) -> int
     return count
 
 
-def _sizes(reply: Reply, records: Sequence[Record], compress: bool) -> list[int]:
+def _sizes(reply: DnsReply, records: Sequence[Record], compress: bool) -> list[int]:
     if compress:
         return dns.record_sizes(reply.question, records)
     own = reply.question.name
@@ -196,14 +196,14 @@ class _Additional(Struct):
     by_name: dict[Name, Record]
 
     @classmethod
-    def of(cls, reply: Reply) -> _Additional:
+    def of(cls, reply: DnsReply) -> _Additional:
         """Returns the first of the reply's additional records for each name."""
         own, records = reply.question.name, reply.additional[::-1]
         return cls(
             {dns.lower(own if record.name is None else record.name): record for record in records}
         )
 
-    def sync(self, reply: Reply) -> None:
+    def sync(self, reply: DnsReply) -> None:
         """Gives the reply those additional records that its answer refers to."""
         if self.by_name:
             resolved: set[Name] = set()

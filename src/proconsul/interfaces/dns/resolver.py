@@ -16,7 +16,7 @@ from proconsul.domain import catalog as c
 from proconsul.domain.prepared_query import InAnyOrder
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.instances import (
-    Instance,
+    InstanceRecords,
     Shape,
     address_record,
     meta_records,
@@ -42,7 +42,7 @@ from proconsul.interfaces.dns.reply import (
     TCP_RECORDS_MAX,
     TCP_SRV_RECORDS_MAX,
     UDP_BYTES,
-    Reply,
+    DnsReply,
     addresses_max,
     bytes_max,
     srv_target,
@@ -79,7 +79,7 @@ _INVALID_NAME = re.compile(r"[^A-Za-z0-9\-]+")
 _SOA_TIMES = struct.Struct("!IIIII")
 
 
-class Ask(NamedTuple):
+class DnsRequest(NamedTuple):
     """One question, and what is known about its client."""
 
     question: dns.Question
@@ -92,7 +92,7 @@ class Ask(NamedTuple):
     """False if the metadata of nodes would be dropped anyway."""
 
 
-class Resolver:
+class ZoneResolver:
     """Answers questions with one set of settings. `unix_s()` gives the serial number of the zone.
 
     Long computations for services with many instances are done in steps, and once for all clients.
@@ -116,33 +116,33 @@ class Resolver:
 
     # -- by kind of question
 
-    async def answer(self, ask: Ask, reply: Reply) -> bool:
+    async def answer(self, request: DnsRequest, reply: DnsReply) -> bool:
         """Writes the answer into `reply`. Returns True if it is valid for clients of all subnets."""
         budget_s.set(Cost.ROWS.computing_s)
-        qtype = ask.question.qtype
+        qtype = request.question.qtype
         if qtype == dns.SOA:
             reply.answer = [self._soa()]
-            reply.authority, reply.additional = await self._nameservers(ask, reply)
+            reply.authority, reply.additional = await self._nameservers(request, reply)
         elif qtype == dns.NS:
-            reply.answer, reply.additional = await self._nameservers(ask, reply)
+            reply.answer, reply.additional = await self._nameservers(request, reply)
         elif qtype == dns.AXFR:
             reply.rcode = dns.NOTIMP
         else:
-            return await self._dispatch(ask, reply)
+            return await self._dispatch(request, reply)
         return True
 
-    async def _dispatch(self, ask: Ask, reply: Reply) -> bool:
-        name = dns.lower(ask.question.name)
+    async def _dispatch(self, request: DnsRequest, reply: DnsReply) -> bool:
+        name = dns.lower(request.question.name)
         labels = self._without_domain(name)
-        lookup = lookup_of(labels, ask.question.qtype, self.settings.datacenter)
+        lookup = lookup_of(labels, request.question.qtype, self.settings.datacenter)
         match lookup:
             case ServiceLookup() as lookup:
-                await self._service(ask, lookup, reply)
+                await self._service(request, lookup, reply)
             case NodeLookup() as lookup:
-                await self._node(ask, lookup, reply)
+                await self._node(request, lookup, reply)
             case QueryLookup() as lookup:
                 reply.is_repeatable = False  # the result may depend on the client's address
-                await self._query(ask, lookup, reply)
+                await self._query(request, lookup, reply)
             case AddressLookup(address):
                 if address:
                     rtype = dns.A if len(address) == 4 else dns.AAAA
@@ -152,19 +152,19 @@ class Resolver:
                 log.debug("QName invalid: qname=%s", dns.text_of(labels))
                 self._nothing(reply, dns.NXDOMAIN)
         if reply.rcode == dns.NXDOMAIN:
-            await self._look_below(ask, labels, lookup, reply)
+            await self._look_below(request, labels, lookup, reply)
         return not isinstance(lookup, QueryLookup)
 
     async def _look_below(
-        self, ask: Ask, labels: Name, lookup: Lookup | None, reply: Reply
+        self, request: DnsRequest, labels: Name, lookup: Lookup | None, reply: DnsReply
     ) -> None:
         """Answers without records, but not NXDOMAIN, if there are other names below this one."""
         try:
-            if await self._parents.has_names_below(labels, lookup, ask.lookups):
+            if await self._parents.has_names_below(labels, lookup, request.lookups):
                 reply.rcode = dns.NOERROR
         except (ProconsulError, TimeoutError) as error:
             reply.authority.clear()
-            self._failed(reply, error)
+            self._fail(reply, error)
 
     def _without_domain(self, name: Name) -> Name:
         domain, alternative = self.settings.domain, self.settings.alt_domain
@@ -180,21 +180,21 @@ class Resolver:
             for suffix in (self.settings.domain, self.settings.alt_domain)
         )
 
-    async def _service(self, ask: Ask, lookup: ServiceLookup, reply: Reply) -> None:
+    async def _service(self, request: DnsRequest, lookup: ServiceLookup, reply: DnsReply) -> None:
         try:
-            out = await ask.lookups.service(lookup)
+            out = await request.lookups.service(lookup)
         except (ProconsulError, TimeoutError) as error:
-            self._failed(reply, error)
+            self._fail(reply, error)
             return
         ttl = self.settings.ttl_of(lookup.service)
-        shape = Shape(self.settings, lookup.datacenter, ask.question.qtype, ttl)
-        await self._show(ask, shape, out.nodes, (lookup, ask.question.qtype), reply)
+        shape = Shape(self.settings, lookup.datacenter, request.question.qtype, ttl)
+        await self._show(request, shape, out.nodes, (lookup, request.question.qtype), reply)
 
-    async def _query(self, ask: Ask, lookup: QueryLookup, reply: Reply) -> None:
-        subnet = ask.edns.subnet if ask.edns is not None else None
-        source = _subnet_text(subnet) if subnet is not None else ask.source_ip
+    async def _query(self, request: DnsRequest, lookup: QueryLookup, reply: DnsReply) -> None:
+        subnet = request.edns.subnet if request.edns is not None else None
+        source = _subnet_text(subnet) if subnet is not None else request.source_ip
         try:
-            out = await ask.lookups.query(lookup, source)
+            out = await request.lookups.query(lookup, source)
         except (ProconsulError, TimeoutError) as error:
             rcode = rcode_of(error)
             self._nothing(reply, rcode)
@@ -205,18 +205,18 @@ class Resolver:
                 ttl = parse_duration_ns(out.dns.ttl) // 10**9
             except ValueError:
                 ttl = 0
-        shape = Shape(self.settings, out.datacenter, ask.question.qtype, ttl)
+        shape = Shape(self.settings, out.datacenter, request.question.qtype, ttl)
         ordered = not isinstance(out.nodes, InAnyOrder)
         reply.is_repeatable = not ordered
-        await self._show(ask, shape, out.nodes, None, reply, healthy=True, ordered=ordered)
+        await self._show(request, shape, out.nodes, None, reply, healthy=True, ordered=ordered)
 
     async def _show(
         self,
-        ask: Ask,
+        request: DnsRequest,
         shape: Shape,
         rows: list[c.CheckServiceNode] | None,
         key: Hashable,
-        reply: Reply,
+        reply: DnsReply,
         *,
         healthy: bool = False,
         ordered: bool = False,
@@ -230,13 +230,15 @@ class Resolver:
         if not found.any_rows:
             self._nothing(reply, dns.NXDOMAIN)
             return
-        instances, dropped = self._choose(ask, found, reply, ordered=ordered)
-        add = self._srv if ask.question.qtype == dns.SRV else self._addresses
-        await add(ask, shape, instances, reply)
-        shorten = partial(trim, reply, self.settings, ask.edns, tcp=ask.tcp, dropped=dropped)
+        instances, dropped = self._choose(request, found, reply, ordered=ordered)
+        add = self._srv if request.question.qtype == dns.SRV else self._addresses
+        await add(request, shape, instances, reply)
+        shorten = partial(
+            trim, reply, self.settings, request.edns, tcp=request.tcp, dropped=dropped
+        )
         if len(reply.answer) + len(reply.additional) <= FEW_RECORDS_MAX:
             shorten()
-        elif ask.lookups.now:
+        elif request.lookups.now:
             raise MustWait
         else:
             await compute(shorten)
@@ -244,48 +246,52 @@ class Resolver:
             reply.authority.append(self._soa())
 
     def _choose(
-        self, ask: Ask, found: Prepared, reply: Reply, *, ordered: bool
-    ) -> tuple[list[Instance], bool]:
+        self, request: DnsRequest, found: Prepared, reply: DnsReply, *, ordered: bool
+    ) -> tuple[list[InstanceRecords], bool]:
         """Returns the instances of an answer, and True if others were left out because they cannot fit.
 
         It records in `reply` the pool that they were chosen from, which the cache of answers needs.
         """
-        instances, is_srv = found.instances, ask.question.qtype == dns.SRV
+        instances, is_srv = found.instances, request.question.qtype == dns.SRV
         if found.plain:
-            held, dropped = self._held(ask, found, compress=reply.compress)
+            held, dropped = self._held(request, found, compress=reply.compress)
             reply.choices, reply.drawn, reply.pool = len(instances), held, instances
             return self._rng.sample(instances, held), dropped
         if not ordered:
             count = INSTANCES_MAX
             if is_srv:
                 reply.choices, reply.entries = len(instances), found.entries
-                count = bytes_max(ask.edns, tcp=ask.tcp) // SRV_BYTES_MIN + 1
+                count = bytes_max(request.edns, tcp=request.tcp) // SRV_BYTES_MIN + 1
             else:
                 reply.is_repeatable = len(instances) <= 1
             instances = self._rng.sample(instances, min(len(instances), count))
         if is_srv:
-            return _fitting_srv(ask, instances)
-        return _distinct_addresses(ask, instances), False
+            return _fitting_srv(request, instances)
+        return _distinct_addresses(request, instances), False
 
-    def _held(self, ask: Ask, found: Prepared, *, compress: bool) -> tuple[int, bool]:
+    def _held(self, request: DnsRequest, found: Prepared, *, compress: bool) -> tuple[int, bool]:
         """Returns how many plain addresses the answer can hold, and True if others are left out."""
         instances = found.instances
         limit = self.settings.a_record_limit
         count = len(instances) if limit <= 0 else min(len(instances), limit)
-        if ask.tcp:
+        if request.tcp:
             count = min(count, TCP_RECORDS_MAX)
         held = min(
             count,
             addresses_max(
-                ask.question, ask.edns, found.address_bytes, tcp=ask.tcp, compress=compress
+                request.question,
+                request.edns,
+                found.address_bytes,
+                tcp=request.tcp,
+                compress=compress,
             ),
         )
-        if not ask.tcp and bytes_max(ask.edns, tcp=False) <= UDP_BYTES:
+        if not request.tcp and bytes_max(request.edns, tcp=False) <= UDP_BYTES:
             held = min(count, max(udp_answers_max(self.settings), 0))
         return held, held < count
 
     async def _addresses(
-        self, ask: Ask, shape: Shape, instances: list[Instance], reply: Reply
+        self, request: DnsRequest, shape: Shape, instances: list[InstanceRecords], reply: DnsReply
     ) -> None:
         aliased: list[Record] = []
         count = 0
@@ -293,7 +299,7 @@ class Resolver:
             if instance.alias is not None:
                 # An alias counts only if there are no addresses, and then only the first one.
                 if not aliased:
-                    added = await self._alias(ask, instance.alias, shape.ttl)
+                    added = await self._alias(request, instance.alias, shape.ttl)
                     aliased = [*instance.answer, *added]
                 continue
             reply.answer.extend(instance.answer)
@@ -303,69 +309,79 @@ class Resolver:
         if not reply.answer:
             reply.answer = aliased
 
-    async def _srv(self, ask: Ask, shape: Shape, instances: list[Instance], reply: Reply) -> None:
-        followed, room = 0, TCP_BYTES + BYTES_BEYOND
+    async def _srv(
+        self, request: DnsRequest, shape: Shape, instances: list[InstanceRecords], reply: DnsReply
+    ) -> None:
+        followed, free_bytes = 0, TCP_BYTES + BYTES_BEYOND
         for instance in instances:
             reply.answer.extend(instance.answer)
             if instance.alias is not None and followed < ALIASES_MAX:
                 followed += 1
-                reply.additional.extend(await self._alias(ask, instance.alias, shape.ttl))
-            if room >= 0:
+                reply.additional.extend(await self._alias(request, instance.alias, shape.ttl))
+            if free_bytes >= 0:
                 reply.additional.extend(instance.additional)
                 if len(instance.additional) > 1 or instance.alias is not None:
-                    room -= sum(RECORD_BYTES_MIN + len(r.data[0]) for r in instance.additional)
+                    free_bytes -= sum(
+                        RECORD_BYTES_MIN + len(r.data[0]) for r in instance.additional
+                    )
             elif instance.alias is None:
                 # The answer is too large already, so `trim` will remove all metadata.
                 reply.additional.extend(instance.additional[:1])
 
-    async def _alias(self, ask: Ask, alias: Name, ttl: int) -> list[Record]:
+    async def _alias(self, request: DnsRequest, alias: Name, ttl: int) -> list[Record]:
         """Returns the records to which an alias leads, with our TTL."""
         found = [
             record._replace(ttl=ttl)
-            for record in await self._follow(ask._replace(with_meta=False), alias)
+            for record in await self._follow(request._replace(with_meta=False), alias)
             if record.rtype in {dns.CNAME, dns.A, dns.AAAA}
         ]
-        return found if ask.edns is not None else found[:RECURSED_RECORDS_MAX]
+        return found if request.edns is not None else found[:RECURSED_RECORDS_MAX]
 
-    async def _follow(self, ask: Ask, alias: Name) -> list[Record]:
+    async def _follow(self, request: DnsRequest, alias: Name) -> list[Record]:
         """Returns the records to which `alias` leads, from our own domain or from a recursor."""
         if not self.is_ours(dns.lower(alias)):
-            found = await self._recursion.addresses(alias, now=ask.lookups.now)
-            ask.lookups.is_own = ask.lookups.is_own and ask.lookups.now
+            found = await self._recursion.addresses(alias, now=request.lookups.now)
+            request.lookups.is_own = request.lookups.is_own and request.lookups.now
             return found
-        if ask.level < 1:
+        if request.level < 1:
             self._log.error(
                 "Infinite recursion detected for name, won't perform any CNAME resolution: name=%s",
                 dns.text_of(alias),
             )
             return []
-        await ask.lookups.before_alias()
+        await request.lookups.before_alias()
         question = dns.Question(alias, dns.ANY)
-        inner = Ask(question, None, False, "", ask.lookups, ask.level - 1, ask.with_meta)
-        reply = Reply(question)
+        inner = DnsRequest(
+            question, None, False, "", request.lookups, request.level - 1, request.with_meta
+        )
+        reply = DnsReply(question)
         await self._dispatch(inner, reply)
         return [r if r.name is not None else r._replace(name=alias) for r in reply.answer]
 
-    async def _node(self, ask: Ask, lookup: NodeLookup, reply: Reply) -> None:
-        qtype, settings = ask.question.qtype, self.settings
+    async def _node(self, request: DnsRequest, lookup: NodeLookup, reply: DnsReply) -> None:
+        qtype, settings = request.question.qtype, self.settings
         if qtype not in {dns.ANY, dns.A, dns.AAAA, dns.TXT}:
             return
         try:
-            node = await ask.lookups.node(lookup)
+            node = await request.lookups.node(lookup)
         except (ProconsulError, TimeoutError) as error:
-            self._failed(reply, error)
+            self._fail(reply, error)
             return
         if node is None:
             self._nothing(reply, dns.NXDOMAIN)
             return
         if qtype != dns.TXT:
-            reply.answer.extend(await self._node_records(ask, node, qtype, None))
-        if ask.with_meta and node.meta and (settings.node_meta_txt or qtype in {dns.TXT, dns.ANY}):
+            reply.answer.extend(await self._node_records(request, node, qtype, None))
+        if (
+            request.with_meta
+            and node.meta
+            and (settings.node_meta_txt or qtype in {dns.TXT, dns.ANY})
+        ):
             target = reply.answer if qtype in {dns.TXT, dns.ANY} else reply.additional
             target.extend(meta_records(None, node, settings.node_ttl))
 
     async def _node_records(
-        self, ask: Ask, node: c.Node, qtype: int, name: Name | None
+        self, request: DnsRequest, node: c.Node, qtype: int, name: Name | None
     ) -> list[Record]:
         ttl = self.settings.node_ttl
         ip = addresses.ip_bytes(addresses.node_address(self.settings, node, qtype))
@@ -376,13 +392,15 @@ class Resolver:
             alias = dns.name_of(node.address)
         except WireError:
             return []
-        return [Record(name, dns.CNAME, ttl, (alias,)), *await self._follow(ask, alias)]
+        return [Record(name, dns.CNAME, ttl, (alias,)), *await self._follow(request, alias)]
 
-    async def _nameservers(self, ask: Ask, reply: Reply) -> tuple[list[Record], list[Record]]:
+    async def _nameservers(
+        self, request: DnsRequest, reply: DnsReply
+    ) -> tuple[list[Record], list[Record]]:
         """Returns up to three servers as NS records, and their addresses."""
         settings = self.settings
         try:
-            out = await ask.lookups.service(ServiceLookup("consul", settings.datacenter))
+            out = await request.lookups.service(ServiceLookup("consul", settings.datacenter))
         except (ProconsulError, TimeoutError) as error:
             self._log.warning("Unable to get list of servers: error=%s", error)
             return [], []
@@ -404,18 +422,18 @@ class Resolver:
             text = f"{row.node.node}.node.{row.node.datacenter}.{settings.domain_text}"
             name = dns.name_of(text.lower())
             records.append(Record(settings.domain, dns.NS, settings.node_ttl, (name,)))
-            glue.extend(await self._node_records(ask, row.node, dns.ANY, name))
+            glue.extend(await self._node_records(request, row.node, dns.ANY, name))
             if len(records) >= NAMESERVERS_MAX:
                 break
         return records, glue
 
-    async def pointer(self, ask: Ask, reply: Reply) -> bool:
+    async def pointer(self, request: DnsRequest, reply: DnsReply) -> bool:
         """Answers a reverse lookup in `reply`. Returns False if it is left to the recursors."""
-        if ask.question.qtype == dns.SOA:
+        if request.question.qtype == dns.SOA:
             reply.authority.append(self._soa())
-        asked = dns.lower(ask.question.name)
+        asked = dns.lower(request.question.name)
         try:
-            name = await self._reverse_names.name_at(ask.lookups, asked)
+            name = await self._reverse_names.name_at(request.lookups, asked)
         except (ProconsulError, TimeoutError) as error:
             log.debug("reverse lookup failed: %s", error)
             return False
@@ -443,43 +461,47 @@ class Resolver:
         names = ((b"ns", *domain), (b"hostmaster", *domain))
         return Record(domain, dns.SOA, settings.soa_min_ttl, (*names, times))
 
-    def _failed(self, reply: Reply, error: Exception) -> None:
+    def _fail(self, reply: DnsReply, error: Exception) -> None:
         self._log.error("rpc error: error=%s", error)
         self._nothing(reply, rcode_of(error))
         reply.is_repeatable = False
 
-    def _nothing(self, reply: Reply, rcode: int) -> None:
+    def _nothing(self, reply: DnsReply, rcode: int) -> None:
         reply.is_repeatable = reply.is_repeatable and rcode == dns.NXDOMAIN
         if rcode == dns.NXDOMAIN:
             reply.authority.append(self._soa())
         reply.rcode = rcode
 
 
-def _distinct_addresses(ask: Ask, instances: list[Instance]) -> list[Instance]:
+def _distinct_addresses(
+    request: DnsRequest, instances: list[InstanceRecords]
+) -> list[InstanceRecords]:
     """Returns the first instance with each address."""
-    distinct: dict[Hashable, Instance] = {}
+    distinct: dict[Hashable, InstanceRecords] = {}
     for found in instances:
-        instance = _not_aliased_to_itself(ask.question.name, found)
+        instance = _not_aliased_to_itself(request.question.name, found)
         if instance.answer:
             distinct.setdefault(instance.key, instance)
     return list(distinct.values())[:INSTANCES_MAX]
 
 
-def _fitting_srv(ask: Ask, instances: list[Instance]) -> tuple[list[Instance], bool]:
+def _fitting_srv(
+    request: DnsRequest, instances: list[InstanceRecords]
+) -> tuple[list[InstanceRecords], bool]:
     """Returns the first instances whose SRV records may fit, and True if this truncates the answer."""
-    distinct: dict[Hashable, Instance] = {}
-    room = bytes_max(ask.edns, tcp=ask.tcp) + BYTES_BEYOND
+    distinct: dict[Hashable, InstanceRecords] = {}
+    free_bytes = bytes_max(request.edns, tcp=request.tcp) + BYTES_BEYOND
     for found in instances:
         if found.key not in distinct:
-            instance = _not_aliased_to_itself(ask.question.name, found)
-            room -= SRV_BYTES_MIN + dns.name_bytes(srv_target(instance.answer[0]))
-            if room < 0:
+            instance = _not_aliased_to_itself(request.question.name, found)
+            free_bytes -= SRV_BYTES_MIN + dns.name_bytes(srv_target(instance.answer[0]))
+            if free_bytes < 0:
                 return list(distinct.values()), len(distinct) < TCP_SRV_RECORDS_MAX
             distinct[found.key] = instance
     return list(distinct.values()), False
 
 
-def _not_aliased_to_itself(asked: Name, instance: Instance) -> Instance:
+def _not_aliased_to_itself(asked: Name, instance: InstanceRecords) -> InstanceRecords:
     """Returns the instance, but at its node's address if its alias is the name in the question."""
     if instance.alias == asked and instance.own_address is not None:
         return instance.own_address

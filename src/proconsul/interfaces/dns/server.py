@@ -14,8 +14,8 @@ from proconsul.interfaces.dns.answer_cache import AnswerCache, question_key
 from proconsul.interfaces.dns.limited_log import LimitedLog
 from proconsul.interfaces.dns.lookups import Calls, Lookups, MustWait
 from proconsul.interfaces.dns.recursion import Recursion
-from proconsul.interfaces.dns.reply import Reply
-from proconsul.interfaces.dns.resolver import Ask, Resolver
+from proconsul.interfaces.dns.reply import DnsReply
+from proconsul.interfaces.dns.resolver import DnsRequest, ZoneResolver
 from proconsul.interfaces.dns.settings import DnsSettings, Exchange
 from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.util.clock import Rng
@@ -32,7 +32,7 @@ Outcome = bytes | None | Coroutine[Any, Any, bytes | None]
 
 
 class _Repeats:
-    """Equal questions that could not be answered at once.
+    """Equal questions that could not be answered synchronously.
 
     They are answered one after the other, so that the first answer is soon in the cache for the rest. If they
     were computed together, none would finish while further ones keep arriving.
@@ -68,19 +68,19 @@ class DnsServer:
         """Uses other settings from now on."""
         self._settings = settings
         self._recursion = Recursion(settings, self._exchange, self._rng, self._log)
-        self._resolver = Resolver(
+        self._resolver = ZoneResolver(
             self._agent, settings, self._recursion, self._rng, self._unix_s, self._log
         )
         self._labels = (("node", settings.node_name),)
-        self._kept = AnswerCache(self._agent, settings, self._token, self._rng, self._clock)
+        self._cache = AnswerCache(self._agent, settings, self._token, self._rng, self._clock)
 
     def handle(self, data: bytes, source_ip: str, tcp: bool) -> Outcome:
         """Returns the answer, None for no answer, or a coroutine that has to run as a task."""
         if self._settings.allow_stale:
             started = self._clock()
-            kept = self._kept.get(data, tcp)
+            kept = self._cache.get(data, tcp)
             if kept is not None:
-                self._timed("consul.dns.domain_query", started)
+                self._record_time("consul.dns.domain_query", started)
                 return kept
         try:
             message_id, flags, counts = dns.peek_header(data)
@@ -99,9 +99,9 @@ class DnsServer:
             return dns.encode(message_id, _error_flags(flags, dns.FORMERR, QUERY), None)
         if message.question is None:
             return dns.encode(message_id, _reply_flags(flags, dns.REFUSED), None)
-        return self._answered(data, message, message.question, source_ip, tcp)
+        return self._route(data, message, message.question, source_ip, tcp)
 
-    def _answered(
+    def _route(
         self, data: bytes, message: dns.Message, question: dns.Question, source: str, tcp: bool
     ) -> Outcome:
         settings = self._settings
@@ -114,56 +114,60 @@ class DnsServer:
             if not self._recursion.is_available:
                 flags = _reply_flags(message.flags, dns.REFUSED)
                 return dns.encode(message.id, flags, question, compress=False)
-            return self._recursed(data, message, question, tcp)
-        work = self._pointed if is_reverse and not is_ours else self._resolved
+            return self._recurse(data, message, question, tcp)
+        work = self._resolve_pointer if is_reverse and not is_ours else self._resolve
         lookups = Lookups(self._calls, settings, self._token(), now=True)
-        ask = Ask(question, message.edns, tcp, source, lookups)
+        request = DnsRequest(question, message.edns, tcp, source, lookups)
         try:
-            if (answer := run_synchronously(work(data, message, ask))) is not WOULD_WAIT:
+            if (answer := run_synchronously(work(data, message, request))) is not WOULD_WAIT:
                 return answer
         except MustWait:
             pass
         lookups = Lookups(self._calls, settings, self._token(), now=False)
-        return work(data, message, ask._replace(lookups=lookups))
+        return work(data, message, request._replace(lookups=lookups))
 
-    async def _resolved(self, data: bytes, message: dns.Message, ask: Ask) -> bytes | None:
-        if ask.lookups.now or self._agent.state_version() is None:
-            return await self._made(data, message, ask)
-        key = question_key(data), ask.tcp
+    async def _resolve(
+        self, data: bytes, message: dns.Message, request: DnsRequest
+    ) -> bytes | None:
+        if request.lookups.now or self._agent.state_version() is None:
+            return await self._build_answer(data, message, request)
+        key = question_key(data), request.tcp
         repeats = self._repeats.setdefault(key, _Repeats())
         try:
-            async with repeats.semaphore.slot(ask.source_ip):
-                if self._settings.allow_stale and (cached := self._kept.get(data, ask.tcp)):
+            async with repeats.semaphore.slot(request.source_ip):
+                if self._settings.allow_stale and (cached := self._cache.get(data, request.tcp)):
                     return cached
                 if not repeats.need_others:
-                    return await self._made(data, message, ask)
-            return await self._made(data, message, ask)
+                    return await self._build_answer(data, message, request)
+            return await self._build_answer(data, message, request)
         finally:
-            repeats.need_others = not ask.lookups.is_own
+            repeats.need_others = not request.lookups.is_own
 
-    async def _made(self, data: bytes, message: dns.Message, ask: Ask) -> bytes:
-        started, moment = self._clock(), self._kept.moment()
-        reply = Reply(ask.question, not self._settings.disable_compression)
-        is_global = await self._resolver.answer(ask, reply)
-        self._timed("consul.dns.domain_query", started)
-        answer = self._encoded(message, reply, is_global=is_global)
-        is_true = ask.lookups.is_own and moment == self._kept.moment()
-        if is_true and reply.rcode != dns.SERVFAIL:
-            self._kept.put(data, ask.tcp, reply, answer, message.edns)
+    async def _build_answer(self, data: bytes, message: dns.Message, request: DnsRequest) -> bytes:
+        started, version = self._clock(), self._cache.version()
+        reply = DnsReply(request.question, not self._settings.disable_compression)
+        is_global = await self._resolver.answer(request, reply)
+        self._record_time("consul.dns.domain_query", started)
+        answer = self._encode(message, reply, is_global=is_global)
+        is_current = request.lookups.is_own and version == self._cache.version()
+        if is_current and reply.rcode != dns.SERVFAIL:
+            self._cache.put(data, request.tcp, reply, answer, message.edns)
         return answer
 
-    async def _pointed(self, data: bytes, message: dns.Message, ask: Ask) -> bytes | None:
+    async def _resolve_pointer(
+        self, data: bytes, message: dns.Message, request: DnsRequest
+    ) -> bytes | None:
         started = self._clock()
-        reply = Reply(ask.question, not self._settings.disable_compression)
-        found = await self._resolver.pointer(ask, reply)
-        self._timed("consul.dns.ptr_query", started)
+        reply = DnsReply(request.question, not self._settings.disable_compression)
+        found = await self._resolver.pointer(request, reply)
+        self._record_time("consul.dns.ptr_query", started)
         if found:
-            return self._encoded(message, reply, is_global=True)
-        if self._recursion.is_available and ask.lookups.now:
+            return self._encode(message, reply, is_global=True)
+        if self._recursion.is_available and request.lookups.now:
             raise MustWait
-        return await self._recursed(data, message, ask.question, ask.tcp)
+        return await self._recurse(data, message, request.question, request.tcp)
 
-    async def _recursed(
+    async def _recurse(
         self, data: bytes, message: dns.Message, question: dns.Question, tcp: bool
     ) -> bytes | None:
         answer = await self._recursion.forward(data, question, tcp=tcp)
@@ -173,7 +177,7 @@ class DnsServer:
         flags = _reply_flags(message.flags, dns.SERVFAIL) | dns.RA
         return dns.encode(message.id, flags, question, ((), (), additional))
 
-    def _encoded(self, message: dns.Message, reply: Reply, *, is_global: bool) -> bytes:
+    def _encode(self, message: dns.Message, reply: DnsReply, *, is_global: bool) -> bytes:
         edns = message.edns
         if edns is not None:
             everyone = is_global or reply.rcode in _SCOPELESS or edns.subnet is None
@@ -191,7 +195,7 @@ class DnsServer:
             self._log.warning("failed to respond: error=%s", error)
             return dns.encode(message.id, _reply_flags(message.flags, dns.SERVFAIL), reply.question)
 
-    def _timed(self, name: str, started: float) -> None:
+    def _record_time(self, name: str, started: float) -> None:
         self._agent.metrics.sample(name, (self._clock() - started) * 1000, self._labels)
 
 

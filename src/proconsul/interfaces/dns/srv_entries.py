@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from proconsul.interfaces.dns.instances import Instance
+from proconsul.interfaces.dns.instances import InstanceRecords
 from proconsul.util.steps import Steps
 from proconsul.wire import dns
 
 
-class Entry(NamedTuple):
+class SrvEntry(NamedTuple):
     """One instance: its SRV record, the position of the target in it, and its additional records.
 
     The additional records are stored without their names.
@@ -27,19 +27,19 @@ class Entry(NamedTuple):
     """Like `size`, but without compression and without the question's name."""
 
 
-class Entries(NamedTuple):
+class SrvEntries(NamedTuple):
     """All instances of a service, and figures about them that do not depend on the question."""
 
-    all: Sequence[Entry]
+    all: Sequence[SrvEntry]
     whole: int
-    """The sum of `Entry.whole`."""
+    """The sum of `SrvEntry.whole`."""
     size_min: int
     plain_max: int
 
 
-def entries_of(instances: Sequence[Instance]) -> Steps[Entries | None]:
+def entries_of(instances: Sequence[InstanceRecords]) -> Steps[SrvEntries | None]:
     """Returns the encoded instances, or None if they are too complex for `srv_pool`."""
-    found: list[Entry] = []
+    found: list[SrvEntry] = []
     targets: set[dns.Name | bytes] = set()
     for instance in instances:
         entry = _entry(instance)
@@ -52,7 +52,7 @@ def entries_of(instances: Sequence[Instance]) -> Steps[Entries | None]:
         yield
     if not found:
         return None
-    return Entries(
+    return SrvEntries(
         found,
         sum(entry.whole for entry in found),
         min(entry.size for entry in found),
@@ -60,7 +60,7 @@ def entries_of(instances: Sequence[Instance]) -> Steps[Entries | None]:
     )
 
 
-def _entry(instance: Instance) -> Entry | None:
+def _entry(instance: InstanceRecords) -> SrvEntry | None:
     record = instance.answer[0]
     head, target = record.data
     if instance.alias is not None or not isinstance(head, bytes) or isinstance(target, bytes):
@@ -73,4 +73,4 @@ def _entry(instance: Instance) -> Entry | None:
     first = instance.additional[:1]
     plain = sum(dns.record_bytes(part, ()) for part in (record, *first)) - dns.name_bytes(())
     size += sum(len(part) + 2 for part in additional[:1])
-    return Entry(packed, len(packed) - dns.name_bytes(target), additional, size, whole, plain)
+    return SrvEntry(packed, len(packed) - dns.name_bytes(target), additional, size, whole, plain)

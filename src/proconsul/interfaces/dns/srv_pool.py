@@ -14,12 +14,12 @@ from proconsul.interfaces.dns.reply import (
     BINARY_BEYOND,
     UDP_BYTES,
     UDP_SPARE,
-    Reply,
+    DnsReply,
     bytes_max,
     udp_answers_max,
 )
 from proconsul.interfaces.dns.settings import DnsSettings
-from proconsul.interfaces.dns.srv_entries import Entries, Entry
+from proconsul.interfaces.dns.srv_entries import SrvEntries, SrvEntry
 from proconsul.util.clock import Rng
 from proconsul.wire import dns
 
@@ -34,7 +34,7 @@ class SrvPool(NamedTuple):
     question: bytes
     name_bytes: int
     """The size of the question's name."""
-    entries: Entries
+    entries: SrvEntries
     tail: bytes
     tail_count: int
     nominal: int
@@ -51,16 +51,16 @@ class SrvPool(NamedTuple):
             chosen = rng.sample(entries, self.plain_max)
             sizes = (entry.plain + self.name_bytes for entry in chosen)
             count = _fitting(sizes, limit - base)
-            return self._encoded(chosen[: max(count, 1)], whole=False)
+            return self._encode(chosen[: max(count, 1)], whole=False)
         everything = base + self.entries.whole
         if everything <= limit:
-            return self._encoded(rng.sample(entries, len(entries)), whole=True)
+            return self._encode(rng.sample(entries, len(entries)), whole=True)
         most = len(entries) - (everything - self.nominal <= BINARY_BEYOND)
         chosen = rng.sample(entries, min(most, limit // self.entries.size_min + 1))
         count = _fitting((entry.size for entry in chosen), limit - base)
-        return self._encoded(chosen[: max(count, 1)], whole=False)
+        return self._encode(chosen[: max(count, 1)], whole=False)
 
-    def _encoded(self, chosen: Sequence[Entry], *, whole: bool) -> bytes:
+    def _encode(self, chosen: Sequence[SrvEntry], *, whole: bool) -> bytes:
         flags = self.flags
         if len(chosen) < len(self.entries.all) and self.truncates:
             flags |= dns.TC
@@ -77,18 +77,18 @@ class SrvPool(NamedTuple):
         return b"".join((head, self.question, *records, *more, self.tail))
 
 
-def _fitting(sizes: Iterable[int], room: int) -> int:
+def _fitting(sizes: Iterable[int], free_bytes: int) -> int:
     count = 0
     for size in sizes:
-        room -= size
-        if room < 0:
+        free_bytes -= size
+        if free_bytes < 0:
             break
         count += 1
     return count
 
 
 def srv_pool(
-    reply: Reply, flags: int, settings: DnsSettings, edns: dns.Edns | None
+    reply: DnsReply, flags: int, settings: DnsSettings, edns: dns.Edns | None
 ) -> SrvPool | None:
     """Returns the pool from which a UDP answer was drawn, or None if it is too complex."""
     own, entries = reply.question.name, reply.entries

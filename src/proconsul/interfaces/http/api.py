@@ -78,7 +78,7 @@ INLINE_VALUES_MAX = 1024
 """A body with this many values is decoded on the event loop, in a few milliseconds."""
 BODY_BYTES_MAX = 1 << 20
 """The largest body, except for keys, transactions and snapshots, which have their own limits."""
-ESTATES_MAX = 2
+INVENTORIES_MAX = 2
 """How many requests may hold the catalogs of all datacenters in memory at once."""
 _SPOOLED = b"/v1/snapshot"
 _TRANSACTION = b"/v1/txn"
@@ -127,7 +127,7 @@ class HttpApi:
         self.config = config
         self.profiler = Profiler()
         self._encoder, self._compressor = Encoder(), Compressor()
-        self.estates = FairSemaphore(ESTATES_MAX)
+        self.inventories = FairSemaphore(INVENTORIES_MAX)
         self._memory = ByteBudget[Hashable](REQUESTS_BYTES_MAX)
         self._routes, self._patterns = routes, Patterns(routes)
         self._head = b"".join(

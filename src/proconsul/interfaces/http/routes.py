@@ -28,8 +28,7 @@ from proconsul.interfaces.http.acl import legacy as acl_legacy
 from proconsul.interfaces.http.acl import permissions as acl_rights
 from proconsul.interfaces.http.acl import tokens as acl_tokens
 from proconsul.interfaces.http.api import Handler, HttpApi, Route
-from proconsul.interfaces.http.diagnostics import mesh_why
-from proconsul.interfaces.http.diagnostics import probes as federation_survey
+from proconsul.interfaces.http.diagnostics import mesh_why, probes
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Response
@@ -173,15 +172,15 @@ def routes() -> dict[str, Route]:
         ("/v1/internal/federation-states", ROWS, GET, federation.states),
         ("/v1/internal/federation-states/mesh-gateways", ROWS, GET, federation.mesh_gateways),
         ("/v1/internal/federation-state/", POINT, GET, federation.state),
-        ("/v1/internal/federation/matrix", EVERYBODY, GET, federation_survey.matrix),
-        ("/v1/internal/federation/servers", EVERYBODY, GET, federation_survey.servers),
-        ("/v1/internal/federation/test", ROWS, GET, federation_survey.path),
+        ("/v1/internal/federation/matrix", EVERYBODY, GET, probes.matrix),
+        ("/v1/internal/federation/servers", EVERYBODY, GET, probes.servers),
+        ("/v1/internal/federation/test", ROWS, GET, probes.path),
         ("/v1/internal/federation-status", EVERYBODY, GET, federation.status),
         ("/v1/internal/mesh/why", ROWS, GET, mesh_why.why),
         ("/v1/internal/federation/services", ROWS, GET, ui.services_everywhere),
-        ("/v1/internal/federation/calls", ROWS, GET, _of_estate("calls")),
-        ("/v1/internal/federation/what-if", ROWS, GET, _of_estate("what_if")),
-        ("/v1/internal/certificates", ROWS, GET, _of_estate("certificates")),
+        ("/v1/internal/federation/calls", ROWS, GET, _of_inventory("calls")),
+        ("/v1/internal/federation/what-if", ROWS, GET, _of_inventory("what_if")),
+        ("/v1/internal/certificates", ROWS, GET, _of_inventory("certificates")),
         ("/v1/kv/", ROWS, ("GET", "PUT", "DELETE"), kv.kv),
         ("/v1/query", ROWS, ("GET", "POST"), prepared_query.general),
         ("/v1/query/", ROWS, ANY, prepared_query.specific),
@@ -200,8 +199,9 @@ def routes() -> dict[str, Route]:
     return {entry[0]: Route(*entry) for entry in table}
 
 
-def _of_estate(name: str) -> Handler:
-    """Returns a handler of the module `estate`. Importing that takes long, so a thread does it on demand."""
+def _of_inventory(name: str) -> Handler:
+    """Returns a handler of the module `inventory`. Importing that takes long, so a thread does it on
+    demand."""
 
     async def handler(api: HttpApi, req: ApiRequest) -> Response:
         module = await load("proconsul.interfaces.http.diagnostics.inventory")

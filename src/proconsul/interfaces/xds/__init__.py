@@ -1,1 +1,1 @@
-
+"""Sends Envoy its resources by incremental xDS over gRPC."""

@@ -34,7 +34,7 @@ async def probe(
             channel = await _channel(address, use_tls, skip_verify, server_name)
             async with channel:
                 check: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(_METHOD)
-                answer: bytes = await check(request, timeout=timeout_s)
+                response: bytes = await check(request, timeout=timeout_s)
     except TimeoutError:
         raise ProbeError(
             "rpc error: code = DeadlineExceeded desc = context deadline exceeded"
@@ -44,7 +44,7 @@ async def probe(
         raise ProbeError(f"rpc error: code = {code} desc = {error.details()}") from error
     except OSError as error:
         raise ProbeError(f"rpc error: code = Unavailable desc = {error}") from error
-    if not answer.startswith(_SERVING):
+    if not response.startswith(_SERVING):
         raise ProbeError(_UNHEALTHY)
 
 

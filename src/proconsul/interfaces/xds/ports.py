@@ -31,7 +31,7 @@ _UNTIL_STREAMS_END_S = 1e8
 _TRIAL_BIND = "localhost:0"
 
 
-class Ports:
+class GrpcPorts:
     """Listens on a group of addresses, either all with TLS or all without."""
 
     def __init__(

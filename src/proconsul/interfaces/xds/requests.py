@@ -14,7 +14,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessages
 
-from proconsul.interfaces.xds.subscriptions import NAMES_MAX, Request
+from proconsul.interfaces.xds.subscriptions import NAMES_MAX, DeltaRequest
 from proconsul.util.errors import WireError
 
 _SCHEMA = {
@@ -36,7 +36,7 @@ _SCHEMA = {
 """The numbers are those of `envoy/service/discovery/v3/discovery.proto`."""
 
 
-def decode_request(data: bytes) -> tuple[str, Request]:
+def decode_request(data: bytes) -> tuple[str, DeltaRequest]:
     """Returns the node's id ("" if the request has none) and the request. Raises `WireError`."""
     try:
         message = _request_type().FromString(data)
@@ -47,7 +47,7 @@ def decode_request(data: bytes) -> tuple[str, Request]:
     counts = len(message.subscribe) + len(added), len(message.unsubscribe) + len(removed)
     if max(*counts, len(message.versions)) > NAMES_MAX:
         raise WireError(f"more than {NAMES_MAX} names in one discovery request")
-    return message.node.name, Request(
+    return message.node.name, DeltaRequest(
         message.type_url,
         subscribe=(*message.subscribe, *(locator.name for locator in added)),
         unsubscribe=(*message.unsubscribe, *(locator.name for locator in removed)),

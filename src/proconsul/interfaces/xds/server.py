@@ -1,6 +1,6 @@
 """The gRPC server of the control plane. It speaks incremental xDS v3 over one aggregated stream (ADS).
 
-The server sends any set of resources, and knows no kind of proxy. Each Envoy has a `stream.Stream`.
+The server sends any set of resources, and knows no kind of proxy. Each Envoy has a `stream.XdsStream`.
 
 Importing this module loads grpc and the xDS types (about 20 MB): load it with the first proxy.
 """
@@ -14,8 +14,8 @@ from typing import Any
 import grpc
 import grpc.aio
 
-from proconsul.interfaces.xds.ports import Certificate, Ports
-from proconsul.interfaces.xds.stream import Stream, Streams, Watch
+from proconsul.interfaces.xds.ports import Certificate, GrpcPorts
+from proconsul.interfaces.xds.stream import SharedStreamState, Watch, XdsStream
 from proconsul.interfaces.xds.stream_slots import StreamSlots
 from proconsul.runtime.clients import BUSY
 from proconsul.util import defaults
@@ -52,10 +52,10 @@ class XdsServer:
     def __init__(self, config: XdsConfig, watch: Watch) -> None:
         self._config = config
         slots = StreamSlots(config.streams_max, acls=config.acls)
-        self.shared = Streams(watch, slots)
+        self.shared = SharedStreamState(watch, slots)
         handler, options = self._handler(), self._options()
-        self._plain = Ports(config.binds, handler, options)
-        self._secure = Ports(config.tls_binds, handler, options)
+        self._plain = GrpcPorts(config.binds, handler, options)
+        self._secure = GrpcPorts(config.tls_binds, handler, options)
         self._streams = 0
         """Includes the streams that have no slot yet, because their token is being checked."""
 
@@ -137,7 +137,7 @@ class XdsServer:
             await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, BUSY)
         self._streams += 1
         try:
-            status, reason = await Stream(self.shared, context).run()
+            status, reason = await XdsStream(self.shared, context).run()
         finally:
             self._streams -= 1
         # gRPC keeps the frames that `abort` passes through, so they must not hold any request.

@@ -18,10 +18,10 @@ import grpc.aio
 from envoy.service.discovery.v3 import discovery_pb2
 
 from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
-from proconsul.envoy.resources import ResourceSet, encoded
+from proconsul.envoy.resources import ResourceSet, encode
 from proconsul.interfaces.xds.requests import decode_request
 from proconsul.interfaces.xds.stream_slots import StreamSlots
-from proconsul.interfaces.xds.subscriptions import Refusal, Request, Response, Subscriptions
+from proconsul.interfaces.xds.subscriptions import DeltaRequest, DeltaResponse, Nack, Subscriptions
 from proconsul.runtime.clients import client
 from proconsul.runtime.scheduler import FairSemaphore, checkpoint
 from proconsul.runtime.scope import TaskScope
@@ -33,8 +33,8 @@ log = logging.getLogger("proconsul.envoy")
 TOKEN_KEY = "x-consul-token"
 FIRST_REQUEST_S_MAX = 3.0
 """How long the first request may take. Envoy sends it together with the stream's headers."""
-FIRST_REQUESTS_AT_ONCE, FIRST_REQUESTS_OF_CLIENT = 8, 2
-"""How many first requests are read at once. Each may have 4 MB."""
+FIRST_REQUESTS_MAX, FIRST_REQUESTS_OF_CLIENT = 8, 2
+"""How many first requests are read concurrently. Each may have 4 MB."""
 NAMES_BYTES_MAX, ALL_NAMES_BYTES_MAX = 32 << 20, 256 << 20
 """The memory for the names that one stream subscribes to, and for those of all streams."""
 FEW_NAMES_BYTES = 256 * 1024
@@ -46,20 +46,18 @@ Watch = Callable[[str, str], AsyncGenerator[ResourceSet, None]]
 """Gives the resources of a proxy, by its id and the token that its Envoy shows, whenever they change.
 
 The first set must be complete: an Envoy that reconnects after a restart of the agent would take anything
-less for the removal of the rest. Raises `UnknownProxyError` or `ProxyDeniedError`, at once or later. It is
-closed when the proxy goes away. For the empty id, it only checks the token and raises one of these errors.
+less for the removal of the rest. Raises `UnknownProxyError` or `ProxyDeniedError`, immediately or later. It
+is closed when the proxy goes away. For the empty id, it only checks the token and raises one of these errors.
 """
 
 
-class Streams:
+class SharedStreamState:
     """The state that all streams of one server share."""
 
     def __init__(self, watch: Watch, slots: StreamSlots) -> None:
         self.watch = watch
         self.slots = slots
-        self.first_requests = FairSemaphore(
-            FIRST_REQUESTS_AT_ONCE, of_client=FIRST_REQUESTS_OF_CLIENT
-        )
+        self.first_requests = FairSemaphore(FIRST_REQUESTS_MAX, of_client=FIRST_REQUESTS_OF_CLIENT)
         self.names_bytes = 0
         """The memory of the names that all streams have subscribed to."""
         self.pushes = 0
@@ -68,10 +66,12 @@ class Streams:
         """How many NACKs all streams have received."""
 
 
-class Stream:
+class XdsStream:
     """One connected Envoy."""
 
-    def __init__(self, shared: Streams, context: grpc.aio.ServicerContext[Any, Any]) -> None:
+    def __init__(
+        self, shared: SharedStreamState, context: grpc.aio.ServicerContext[Any, Any]
+    ) -> None:
         self._shared, self._context = shared, context
         self._names_bytes = 0
         self._subscriptions = Subscriptions()
@@ -154,7 +154,7 @@ class Stream:
             self._end = (status, reason)
         self._wake.set()
 
-    async def _read(self, request: Request) -> None:
+    async def _read(self, request: DeltaRequest) -> None:
         """Handles requests until Envoy closes the stream or exceeds a bound."""
         await self._admitted.wait()
         await checkpoint()
@@ -173,10 +173,10 @@ class Stream:
         except WireError as error:
             self._finish(grpc.StatusCode.RESOURCE_EXHAUSTED, str(error))
 
-    def _handle(self, request: Request) -> None:
+    def _handle(self, request: DeltaRequest) -> None:
         """Raises `WireError` if the peer exceeds a bound."""
         if (refusal := self._subscriptions.handle(request)) is not None:
-            self._refused(refusal)
+            self._log_nack(refusal)
         if not self._subscriptions.is_idle:
             self._wake.set()
         before, size = self._names_bytes, self._subscriptions.size
@@ -184,9 +184,9 @@ class Stream:
         self._shared.names_bytes += size - before
         is_full = self._shared.names_bytes > ALL_NAMES_BYTES_MAX
         if size > max(before, FEW_NAMES_BYTES if is_full else NAMES_BYTES_MAX):
-            raise WireError(f"the agent has no room for subscriptions of {size} bytes")
+            raise WireError(f"the agent has no capacity for subscriptions of {size} bytes")
 
-    def _refused(self, refusal: Refusal) -> None:
+    def _log_nack(self, refusal: Nack) -> None:
         self._shared.refusals += 1
         log.warning(
             "proxy %s refused its configuration and keeps the last good one: %s (%s: %s)",
@@ -235,7 +235,7 @@ class Stream:
                 async with asyncio.timeout_at(deadline):
                     await self._wake.wait()
 
-    async def _write(self, response: Response) -> None:
+    async def _write(self, response: DeltaResponse) -> None:
         if sum(len(resource.body) for resource in response.resources) > LARGE_MESSAGE_BYTES:
             await checkpoint()  # many proxies may get such a response at the same time
         await self._context.write(_encode(response))
@@ -247,17 +247,17 @@ class Stream:
         return ""
 
 
-async def _decode(data: bytes) -> tuple[str, Request]:
+async def _decode(data: bytes) -> tuple[str, DeltaRequest]:
     if len(data) > LARGE_MESSAGE_BYTES:
         return await compute(decode_request, data)
     return decode_request(data)
 
 
-def _encode(response: Response) -> bytes:
+def _encode(response: DeltaResponse) -> bytes:
     message = discovery_pb2.DeltaDiscoveryResponse(
         type_url=response.type_url, nonce=response.nonce, removed_resources=response.removed
     )
     for resource in response.resources:
         body = message.resources.add(name=resource.name, version=resource.version).resource
         body.type_url, body.value = response.type_url, resource.body
-    return encoded(message)
+    return encode(message)

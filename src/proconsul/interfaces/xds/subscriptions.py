@@ -6,9 +6,9 @@ of a stream are here and in `type_state`. `stream` passes requests and resource 
 
 `envoy.resources` has the order of the types. New listeners and routes wait until all new clusters are sent,
 and then for a limited time until Envoy has the destinations that they lead to. Clusters are removed when
-Envoy has accepted listeners and routes that no longer lead there. A type has at most one unanswered response,
-so a burst of changes is sent as one. Megabytes of resources are sent in several responses, each after the
-answer to the last.
+Envoy has accepted listeners and routes that no longer lead there. A type has at most one unacknowledged
+response, so a burst of changes is sent as one. Megabytes of resources are sent in several responses, each
+after the acknowledgement of the last.
 
 Envoy may drop a whole response for one wrong resource, such as new intentions for another service's route.
 After a NACK, the response is therefore repeated in halves. A resource that is refused alone counts as sent
@@ -47,7 +47,7 @@ ENTRANCE_WAIT_S_MAX = 1.0
 _REFERRED = frozenset(SENDING_ORDER) - ROOTS
 
 
-class Request(Struct, frozen=True):
+class DeltaRequest(Struct, frozen=True):
     """A DeltaDiscoveryRequest, without its node."""
 
     type_url: str
@@ -59,7 +59,7 @@ class Request(Struct, frozen=True):
     """Why Envoy refused the response `nonce`; None if it did not."""
 
 
-class Response(Struct, frozen=True):
+class DeltaResponse(Struct, frozen=True):
     """A DeltaDiscoveryResponse."""
 
     type_url: str
@@ -69,7 +69,7 @@ class Response(Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Refusal:
+class Nack:
     """Envoy's NACK: its reason, and what it was about. For the log."""
 
     type_url: str
@@ -106,7 +106,7 @@ class Subscriptions:
         """The bytes of the names that the peer has chosen."""
         return sum(len(url) + state.size for url, state in self._types.items())
 
-    def handle(self, request: Request) -> Refusal | None:
+    def handle(self, request: DeltaRequest) -> Nack | None:
         """Takes a request. Returns what Envoy refused, if the request says so.
 
         Raises `WireError` if the peer exceeds a bound.
@@ -114,7 +114,7 @@ class Subscriptions:
         url, state = request.type_url, self._types.get(request.type_url)
         first = state is None
         if state is None:
-            state = self._types[url] = self._begun(request)
+            state = self._types[url] = self._new_state(request)
             for name, version in request.initial_versions.items():
                 state.resume(name, version)
         for name in request.subscribe:
@@ -125,9 +125,9 @@ class Subscriptions:
             self._unsent.add(url)
         if len(state.names) > NAMES_MAX:
             raise WireError(f"more than {NAMES_MAX} names subscribed to of {url}")
-        return self._answered(state, request)
+        return self._acknowledge(state, request)
 
-    def _begun(self, request: Request) -> TypeState:
+    def _new_state(self, request: DeltaRequest) -> TypeState:
         if len(self._types) >= TYPES_MAX:
             raise WireError(f"more than {TYPES_MAX} resource types on one stream")
         if len(request.initial_versions) > NAMES_MAX:
@@ -137,10 +137,10 @@ class Subscriptions:
             target=(self._target or ResourceSet()).of_type(request.type_url),
             # A first request without names asks for all resources, but only of these types.
             wildcard=not request.subscribe and request.type_url in ROOTS,
-            answered=bool(request.initial_versions),
+            has_responded=bool(request.initial_versions),
         )
 
-    def _answered(self, state: TypeState, request: Request) -> Refusal | None:
+    def _acknowledge(self, state: TypeState, request: DeltaRequest) -> Nack | None:
         if not state.awaited or request.nonce != state.awaited:
             return None
         (names, removed), state.offered, state.awaited = state.offered, ((), ()), ""
@@ -151,13 +151,13 @@ class Subscriptions:
         state.refused.update(name for name in names if name in state.sent)
         if (middle := len(names) // 2) and len(state.halves) < HALVES_MAX:
             state.halves += (names[middle:], names[:middle])
-        return Refusal(request.type_url, request.error, names + removed)
+        return Nack(request.type_url, request.error, names + removed)
 
     def get_timer(self) -> float | None:
         """Returns when `poll` has to be called again even if nothing happens."""
         return self._entrance_deadline
 
-    def poll(self, now: float) -> list[Response]:
+    def poll(self, now: float) -> list[DeltaResponse]:
         """Returns what can be sent now, in this order."""
         target, unsent = self._target, self._unsent
         if target is None:
@@ -174,7 +174,7 @@ class Subscriptions:
         self._unsent = {url for url in unsent if self._types[url].has_more()}
         return [response for response in offers if response is not None]
 
-    def _offer(self, type_url: str, *, removals: bool = False) -> Response | None:
+    def _offer(self, type_url: str, *, removals: bool = False) -> DeltaResponse | None:
         """Returns the next response of a type, which is then in flight, or None."""
         state = self._types[type_url]
         if state.awaited:
@@ -183,12 +183,12 @@ class Subscriptions:
         is_whole = type_url == LISTENER and bool(state.missing)
         owed = state.next_owed(is_whole=is_whole) or state.next_half()
         gone = state.gone() if removals else []
-        if not owed and not gone and (state.answered or not state.wildcard):
+        if not owed and not gone and (state.has_responded or not state.wildcard):
             return None
         if type_url == CLUSTER:
             self._expect_endpoints_again(owed, state)
         self._last_nonce += 1
-        response = Response(type_url, f"{self._last_nonce:08x}", tuple(owed), tuple(gone))
+        response = DeltaResponse(type_url, f"{self._last_nonce:08x}", tuple(owed), tuple(gone))
         state.offer(response.nonce, owed, gone)
         return response
 

@@ -49,8 +49,8 @@ class TypeState:
     """The nonce of the response that is in flight; empty if there is none."""
     offered: tuple[tuple[str, ...], tuple[str, ...]] = ((), ())
     """The names of the resources and of the removals in that response."""
-    answered: bool = False
-    """Whether Envoy has had an answer. It waits 15 s for the first one, which may be empty."""
+    has_responded: bool = False
+    """Whether Envoy has had a response. It waits 15 s for the first one, which may be empty."""
     is_complete: bool = False
     """True if nothing is owed. It saves comparing thousands of versions at every request."""
     size: int = 0
@@ -68,7 +68,7 @@ class TypeState:
     def _miss(self, name: str) -> None:
         """Notes `name` as missing if it does not exist. Endpoints, secrets and routes are never reported.
 
-        A listener of Envoy 1.40 never starts if it is told that its routes do not exist. Without an answer
+        A listener of Envoy 1.40 never starts if it is told that its routes do not exist. Without a response
         it starts after 15 s.
         """
         if not self.referred and name not in self.target:
@@ -115,7 +115,7 @@ class TypeState:
 
     def has_more(self) -> bool:
         """Returns True if there is something to send, now or after an acknowledgement."""
-        is_awaited = self.wildcard and not self.answered
+        is_awaited = self.wildcard and not self.has_responded
         return bool(is_awaited or self.halves or self.missing or self.owed())
 
     def resume(self, name: str, version: str) -> None:
@@ -157,7 +157,7 @@ class TypeState:
 
     def offer(self, nonce: str, resources: Sequence[Resource], removed: Sequence[str]) -> None:
         """Notes a response that is being sent."""
-        self.awaited, self.answered = nonce, True
+        self.awaited, self.has_responded = nonce, True
         self.offered = tuple(resource.name for resource in resources), tuple(removed)
         self.unaccepted.update(name for name in self.offered[0] if name not in self.sent)
         self.unaccepted.difference_update(removed)

@@ -41,13 +41,15 @@ def encoded(report: reports.Record) -> ServerReport:
     return ServerReport(to_json(report).decode())
 
 
-async def survey(port: FederationPort, replicators: Mapping[str, Replicator]) -> reports.Survey:
+async def probe_report(
+    port: FederationPort, replicators: Mapping[str, Replicator]
+) -> reports.ProbeReport:
     """Probes all datacenters as `federation status` does, and adds gateways and replication."""
     status = msgspec.convert(await port.quiet_report(), reports.Status)
     gateways = {state.datacenter: _gateways(state.mesh_gateways or ()) for state in port.states()}
     gateways[port.datacenter] = _gateways(port.local_gateways())
     replicas = tuple(_progress(kind, replicators[kind].status) for kind in sorted(replicators))
-    return reports.Survey(status, gateways, replicas)
+    return reports.ProbeReport(status, gateways, replicas)
 
 
 def _gateways(rows: Sequence[CheckServiceNode]) -> list[reports.RegisteredGateway]:

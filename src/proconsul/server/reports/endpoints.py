@@ -35,7 +35,7 @@ from proconsul.util.defaults import STATUS_S
 
 FRESH_S = 1.0
 PROBES_PER_S_MAX = 25
-"""Each probe is a TLS handshake, so a large federation is surveyed less often."""
+"""Each probe is a TLS handshake, so a large federation is probed less often."""
 
 
 class Relay:
@@ -107,12 +107,12 @@ def reports(
 ) -> Subsystem:
     """Returns both endpoints. The code that makes the reports is loaded with the first request."""
 
-    async def make_survey() -> ServerReport:
+    async def make_probe_report() -> ServerReport:
         from proconsul.server.reports import documents
 
-        found = await documents.survey(port, replicators)
+        found = await documents.probe_report(port, replicators)
         probes = sum(len(row.servers) + len(row.gateways) for row in found.status.datacenters)
-        survey.fresh_s = max(FRESH_S, probes / PROBES_PER_S_MAX)
+        probe_report.fresh_s = max(FRESH_S, probes / PROBES_PER_S_MAX)
         return documents.encoded(found)
 
     async def make_details() -> ServerReport:
@@ -120,9 +120,12 @@ def reports(
 
         return documents.encoded(await documents.details(context, raft, views))
 
-    survey = SingleFlight.of_task("federation-survey", make_survey, context.spawn, FRESH_S)
+    probe_report = SingleFlight.of_task("probe-report", make_probe_report, context.spawn, FRESH_S)
     details = SingleFlight.of_task("server-details", make_details, context.spawn, FRESH_S)
-    shared = {methods.INTERNAL_FEDERATION_SURVEY: survey, methods.INTERNAL_SERVER_DETAILS: details}
+    shared = {
+        methods.INTERNAL_FEDERATION_SURVEY: probe_report,
+        methods.INTERNAL_SERVER_DETAILS: details,
+    }
     return Subsystem(
         [
             Endpoint(method, Cost.EVERYBODY, partial(relay.answer, method, own))

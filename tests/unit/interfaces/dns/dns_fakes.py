@@ -60,7 +60,7 @@ class FakeCache:
 
 
 class FakeAgent:
-    """Services by name. With `later` nothing can be had at once; with `error` nothing at all."""
+    """Services by name. With `later` nothing can be had synchronously; with `error` nothing at all."""
 
     def __init__(self, **services: list[c.CheckServiceNode]) -> None:
         self.metrics = Metrics()
@@ -119,7 +119,7 @@ class FakeAgent:
 SETTINGS = DnsSettings("dc1", "here", (b"consul",))
 
 
-class Asked:
+class DnsHarness:
     """A DNS server before a fake agent. Keyword arguments are its settings."""
 
     def __init__(self, agent: FakeAgent, exchange: Any = None, **settings: Any) -> None:

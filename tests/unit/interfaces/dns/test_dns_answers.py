@@ -8,14 +8,14 @@ from typing import Any
 
 import dnslib
 import pytest
-from dns_fakes import Asked, FakeAgent, fleet, instance
+from dns_fakes import DnsHarness, FakeAgent, fleet, instance
 from msgspec.structs import replace
 
 from proconsul.domain.catalog import CheckServiceNode, IndexedNodes
 from proconsul.domain.errors import NoLeaderError, NoPathToDatacenterError
 from proconsul.domain.prepared_query import InAnyOrder
 from proconsul.interfaces.dns import answer_cache, parents, preparation, resolver
-from proconsul.interfaces.dns.instances import Instance, Shape, instances_of, rfc1464
+from proconsul.interfaces.dns.instances import InstanceRecords, Shape, instances_of, rfc1464
 from proconsul.interfaces.dns.reverse import reverse_address
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
@@ -35,25 +35,28 @@ def test_sick_instances_are_left_out_and_warned_of_ones_too_where_so_configured(
         instance("b", "10.0.0.2", status="warning"),
         instance("c", "10.0.0.3", status="critical"),
     ]
-    assert addresses(Asked(FakeAgent(web=rows))("web.service.consul")) == ["10.0.0.1", "10.0.0.2"]
-    strict = Asked(FakeAgent(web=rows), only_passing=True)
+    assert addresses(DnsHarness(FakeAgent(web=rows))("web.service.consul")) == [
+        "10.0.0.1",
+        "10.0.0.2",
+    ]
+    strict = DnsHarness(FakeAgent(web=rows), only_passing=True)
     assert addresses(strict("web.service.consul")) == ["10.0.0.1"]
     assert strict("web.service.consul", "AAAA").header.rcode == NOERROR
     assert strict("web.service.consul", "AAAA").auth[0].rtype == dns.SOA
-    sick = Asked(FakeAgent(web=rows[2:]))("web.service.consul")
+    sick = DnsHarness(FakeAgent(web=rows[2:]))("web.service.consul")
     assert (sick.header.rcode, sick.auth[0].rtype) == (NXDOMAIN, dns.SOA)
 
 
 @pytest.mark.parametrize("edns", [0, 4096])
 @pytest.mark.parametrize(("truncates", "flag"), [(True, 1), (False, 0)])
 def test_limits_on_answers(edns: int, truncates: bool, flag: int) -> None:
-    ask = Asked(FakeAgent(web=fleet(20)), udp_answer_limit=4, enable_truncate=truncates)
+    ask = DnsHarness(FakeAgent(web=fleet(20)), udp_answer_limit=4, enable_truncate=truncates)
     answer = ask("web.service.consul", edns=edns)
     assert len(answer.rr) == (20 if edns else 4)
     assert answer.header.tc == (0 if edns else flag)
     assert len(ask("web.service.consul", tcp=True).rr) == 20
     assert len(ask("web.service.consul", "SRV", edns=edns).rr) == (20 if edns else 4)
-    limited = Asked(FakeAgent(web=fleet(20)), a_record_limit=2, enable_truncate=True)
+    limited = DnsHarness(FakeAgent(web=fleet(20)), a_record_limit=2, enable_truncate=True)
     answer = limited("web.service.consul", edns=edns)
     assert (len(answer.rr), answer.header.tc) == (2, 0)
     assert len(limited("web.service.consul", "SRV", tcp=True).rr) == 20
@@ -62,7 +65,7 @@ def test_limits_on_answers(edns: int, truncates: bool, flag: int) -> None:
 @pytest.mark.parametrize("kind", ["A", "SRV", "ANY"])
 @pytest.mark.parametrize("edns", [512, 600, 1232, 4096])
 def test_answers_fit_what_the_client_takes(kind: str, edns: int) -> None:
-    ask = Asked(FakeAgent(web=fleet(400)), enable_truncate=True)
+    ask = DnsHarness(FakeAgent(web=fleet(400)), enable_truncate=True)
     query = dnslib.DNSRecord.question("web.service.consul", kind)
     query.add_ar(dnslib.EDNS0(udp_len=edns))
     for _ in range(3):
@@ -81,7 +84,7 @@ def test_kept_srv_answers_are_cut_as_new_ones_are(count: int, meta: dict[str, st
     rows = [instance(f"n{n:03}", f"10.0.1.{n}", port=n, meta=meta) for n in range(count)]
     for edns in (0, *range(400, 2400, 97), 4096):
         agent = FakeAgent(web=rows)
-        ask = Asked(agent, enable_truncate=True)
+        ask = DnsHarness(agent, enable_truncate=True)
         query = dnslib.DNSRecord.question("web.service.consul", "SRV")
         if edns:
             query.add_ar(dnslib.EDNS0(udp_len=edns))
@@ -104,7 +107,7 @@ def test_srv_answers_with_shared_targets_and_aliases_are_made_anew() -> None:
         [instance("a", "10.0.0.1"), instance("b", "10.0.0.2", own="10.9.9.9", meta={"a": "b"})],
     ):  # fmt: skip
         agent = FakeAgent(web=rows)
-        ask = Asked(agent)
+        ask = DnsHarness(agent)
         assert len(ask("web.service.consul", "SRV").rr) == 2
         ask("web.service.consul", "SRV")
         assert len(agent.calls) == 2
@@ -113,14 +116,14 @@ def test_srv_answers_with_shared_targets_and_aliases_are_made_anew() -> None:
 def test_tcp_answers_stay_below_64_kib() -> None:
     rows = fleet(4000)
     query = bytes(dnslib.DNSRecord.question("web.service.consul", "SRV").pack())
-    data = Asked(FakeAgent(web=rows)).raw(query, tcp=True)
+    data = DnsHarness(FakeAgent(web=rows)).raw(query, tcp=True)
     assert 60_000 < len(data) < 65_535
     answer = dnslib.DNSRecord.parse(data)
     assert {str(rr.rdata.target) for rr in answer.rr} == {str(rr.rname) for rr in answer.ar}
 
 
-def test_every_instance_has_its_turn() -> None:
-    ask = Asked(FakeAgent(web=fleet(20)))
+def test_every_instance_is_drawn_sometimes() -> None:
+    ask = DnsHarness(FakeAgent(web=fleet(20)))
     seen = {address for _ in range(100) for address in addresses(ask("web.service.consul"))}
     assert len(seen) == 20
     orders = {tuple(str(rr.rdata) for rr in ask("web.service.consul", edns=4096).rr)
@@ -130,7 +133,7 @@ def test_every_instance_has_its_turn() -> None:
 
 def test_answers_are_kept_until_the_state_changes_or_a_second_has_passed() -> None:
     agent = FakeAgent(web=[instance("a", "10.0.0.1")])
-    ask = Asked(agent)
+    ask = DnsHarness(agent)
     first = ask("web.service.consul")
     assert ask("web.service.consul").rr == first.rr
     assert len(agent.calls) == 1
@@ -153,7 +156,7 @@ def test_answers_are_kept_until_the_state_changes_or_a_second_has_passed() -> No
 
 def test_the_case_of_letters_is_that_of_the_question_also_in_kept_answers() -> None:
     agent = FakeAgent(web=fleet(3))
-    ask = Asked(agent)
+    ask = DnsHarness(agent)
     for name in ("web.service.consul.", "WeB.service.conSUL.", "web.SERVICE.consul."):
         for kind in ("A", "SRV"):
             for _ in range(3):
@@ -164,7 +167,7 @@ def test_the_case_of_letters_is_that_of_the_question_also_in_kept_answers() -> N
 def test_the_loop_runs_while_many_instances_are_prepared() -> None:
     agent = FakeAgent(web=fleet(5000))
     query = bytes(dnslib.DNSRecord.question("web.service.consul", "SRV").pack())
-    ask = Asked(agent)
+    ask = DnsHarness(agent)
 
     async def scene() -> None:
         answers = [ask.server.handle(query, "192.0.2.1", False) for _ in range(3)]
@@ -179,19 +182,19 @@ def test_the_loop_runs_while_many_instances_are_prepared() -> None:
     asyncio.run(scene())
 
 
-def test_instances_are_made_ready_once_per_change_of_theirs(
+def test_instances_are_prepared_once_per_change_of_theirs(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     made = []
 
-    def counted(shape: Shape, rows: list[CheckServiceNode]) -> Steps[list[Instance]]:
+    def counted(shape: Shape, rows: list[CheckServiceNode]) -> Steps[list[InstanceRecords]]:
         made.append(len(rows))
         return instances_of(shape, rows)
 
     monkeypatch.setattr(preparation, "instances_of", counted)
     rows = fleet(30)
     agent = FakeAgent(web=rows)
-    ask = Asked(agent)
+    ask = DnsHarness(agent)
     for version, changed in enumerate((rows, [replace(row) for row in rows], rows[1:]), start=2):
         agent.services["web"], agent.version = changed, version
         assert len(ask("web.service.consul").rr) == 3
@@ -202,7 +205,7 @@ def test_instances_are_made_ready_once_per_change_of_theirs(
 def test_equal_questions_that_others_answer_are_one_call(stale: bool, calls: int) -> None:
     agent = FakeAgent(web=fleet(2))
     agent.later, agent.version = True, None
-    ask = Asked(agent, allow_stale=stale)
+    ask = DnsHarness(agent, allow_stale=stale)
     query = bytes(dnslib.DNSRecord.question("web.service.consul").pack())
 
     async def answered(method: Method, request: Any) -> Any:
@@ -223,7 +226,7 @@ def test_equal_questions_that_others_answer_are_one_call(stale: bool, calls: int
 @pytest.mark.parametrize("clients", [20, 1])
 def test_an_answer_that_takes_time_is_made_once_for_equal_questions(clients: int) -> None:
     agent = FakeAgent(web=fleet(3000))
-    ask = Asked(agent)
+    ask = DnsHarness(agent)
     query = bytes(dnslib.DNSRecord.question("web.service.consul", "SRV").pack())
 
     async def scene() -> None:
@@ -239,12 +242,12 @@ def test_few_names_are_looked_up_for_one_answer(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(resolver, "ALIASES_MAX", 3)
     rows = [instance(f"n{n}", "10.0.0.1", own=f"m{n}.node.consul", port=n) for n in range(20)]
     agent = FakeAgent(web=rows)
-    assert len(Asked(agent)("web.service.consul", "SRV", tcp=True).rr) == 20
+    assert len(DnsHarness(agent)("web.service.consul", "SRV", tcp=True).rr) == 20
     assert [method for method, _ in agent.calls].count(methods.CATALOG_NODE_SERVICES) == 3
 
 
 def test_the_largest_answers_fit_into_a_datagram() -> None:
-    ask = Asked(FakeAgent(web=fleet(4500)))
+    ask = DnsHarness(FakeAgent(web=fleet(4500)))
     for kind in ("A", "SRV"):
         assert ask("web.service.consul", kind, edns=65_535).header.rcode == NOERROR
 
@@ -252,7 +255,7 @@ def test_the_largest_answers_fit_into_a_datagram() -> None:
 def test_what_is_kept_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(answer_cache, "BYTES_MAX", 2000)
     agent = FakeAgent(web=fleet(3), many=fleet(100))
-    ask = Asked(agent)
+    ask = DnsHarness(agent)
     for name in ("many", "many", "many", "web", "web", "web"):
         ask(f"{name}.service.consul")
     assert [request.service_name for _, request in agent.calls] == ["many"] * 3 + ["web"] * 2
@@ -262,7 +265,7 @@ def test_what_is_kept_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     ask("web.service.consul")
     assert len(agent.calls) == before
     monkeypatch.setattr(answer_cache, "ENTRIES_MAX", 1)
-    ask = Asked(agent)
+    ask = DnsHarness(agent)
     for name in ("nope", "nope", "none", "none"):
         ask(f"{name}.service.consul")
     assert len(agent.calls) == before + 3
@@ -270,7 +273,7 @@ def test_what_is_kept_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_queries_whose_order_is_chance_are_kept() -> None:
     agent = FakeAgent(web=InAnyOrder(fleet(3)), near=fleet(1))
-    ask = Asked(agent)
+    ask = DnsHarness(agent)
     for kind in ("A", "SRV"):
         found = {tuple(str(rr.rdata) for rr in ask("web.query.consul", kind).rr) for _ in range(60)}
         assert len(found) == 6
@@ -282,11 +285,11 @@ def test_queries_whose_order_is_chance_are_kept() -> None:
 
 def test_what_must_not_be_kept() -> None:
     agent = FakeAgent(web=fleet(3))
-    ask = Asked(agent, allow_stale=False)
+    ask = DnsHarness(agent, allow_stale=False)
     ask("web.service.consul")
     ask("web.service.consul")
     assert len(agent.calls) == 2
-    ask = Asked(agent)
+    ask = DnsHarness(agent)
     for _ in range(2):
         ask("web.query.consul")
         agent.error = NoLeaderError()
@@ -294,7 +297,7 @@ def test_what_must_not_be_kept() -> None:
         agent.error = None
     assert len(agent.calls) == 6
     agent.version, agent.later = None, True
-    ask = Asked(agent)
+    ask = DnsHarness(agent)
     assert len(ask("web.service.consul").rr) == 3
     agent.services["web"] = []
     assert ask("web.service.consul").header.rcode == NXDOMAIN
@@ -302,7 +305,7 @@ def test_what_must_not_be_kept() -> None:
 
 def test_failures() -> None:
     agent = FakeAgent()
-    ask = Asked(agent)
+    ask = DnsHarness(agent)
     for error, rcode in ((NoLeaderError(), SERVFAIL), (NoPathToDatacenterError(), NXDOMAIN),
                          (TimeoutError(), SERVFAIL)):  # fmt: skip
         agent.error = error
@@ -315,7 +318,7 @@ def test_failures() -> None:
 def test_few_failures_are_logged(caplog: pytest.LogCaptureFixture) -> None:
     agent = FakeAgent()
     agent.error = NoLeaderError()
-    ask = Asked(agent)
+    ask = DnsHarness(agent)
     for _ in range(50):
         ask("web.service.consul")
     assert len(caplog.records) == 10
@@ -327,24 +330,24 @@ def test_few_failures_are_logged(caplog: pytest.LogCaptureFixture) -> None:
 def test_answers_too_stale_are_asked_for_again() -> None:
     agent = FakeAgent(web=[instance("a", "10.0.0.1")])
     agent.last_contact_ns = 6_000_000_000
-    ask = Asked(agent, max_stale_ns=5_000_000_000)
+    ask = DnsHarness(agent, max_stale_ns=5_000_000_000)
     assert addresses(ask("web.service.consul")) == ["10.0.0.1"]
     assert [request.allow_stale for _, request in agent.calls] == [True, False]
     assert all(request.token == "token" for _, request in agent.calls)
-    Asked(agent)("web.service.consul")
+    DnsHarness(agent)("web.service.consul")
     assert agent.metrics.counter("consul.dns.stale_queries") == 1
 
 
 def test_the_agents_cache_is_asked_where_so_configured() -> None:
     agent = FakeAgent(web=[instance("a", "10.0.0.1")])
-    ask = Asked(agent, use_cache=True, cache_max_age_ns=5)
+    ask = DnsHarness(agent, use_cache=True, cache_max_age_ns=5)
     for _ in range(2):
         for name in ("web.service.consul", "a.node.consul", "web.query.consul"):
             assert addresses(ask(name)) == ["10.0.0.1"]
     assert len(agent.calls) == 3
     assert agent.calls[0][1].max_age_ns == 5
     agent.last_contact_ns = 10
-    stale = Asked(agent, use_cache=True, max_stale_ns=5)
+    stale = DnsHarness(agent, use_cache=True, max_stale_ns=5)
     agent.cache.kept.clear()
     assert addresses(stale("web.service.consul")) == ["10.0.0.1"]
     assert [request.allow_stale for _, request in agent.calls[3:]] == [True, False]
@@ -352,7 +355,9 @@ def test_the_agents_cache_is_asked_where_so_configured() -> None:
 
 def test_ttls() -> None:
     ttl = {"web*": 3, "webber": 4, "*": 9, "w*": 5}
-    ask = Asked(FakeAgent(web=fleet(1), webber=fleet(1), x=fleet(1)), service_ttl=ttl, node_ttl=8)
+    ask = DnsHarness(
+        FakeAgent(web=fleet(1), webber=fleet(1), x=fleet(1)), service_ttl=ttl, node_ttl=8
+    )
     found = {name: ask(f"{name}.service.consul").rr[0].ttl for name in ("web", "webber", "x")}
     assert found == {"web": 3, "webber": 4, "x": 9}
     assert ask("n0.node.consul").rr[0].ttl == 8
@@ -365,7 +370,7 @@ def test_weights_and_addresses_of_srv_records() -> None:
         instance("a", "10.0.0.1", weights=Weights(5, 2)),
         instance("b", "10.0.0.2", weights=Weights(5, 2), status="warning", own="2001:db8::1"),
     ]
-    answer = Asked(FakeAgent(web=rows))("web.service.consul", "SRV")
+    answer = DnsHarness(FakeAgent(web=rows))("web.service.consul", "SRV")
     found = {str(rr.rdata.target): rr.rdata.weight for rr in answer.rr}
     assert found == {
         "a.node.dc1.consul.": 5,
@@ -376,15 +381,15 @@ def test_weights_and_addresses_of_srv_records() -> None:
 
 def test_names_that_no_message_can_hold_are_left_out() -> None:
     rows = [instance("x" * 64, "10.0.0.1"), instance("ok", "10.0.0.2")]
-    answer = Asked(FakeAgent(web=rows))("web.service.consul", "SRV")
+    answer = DnsHarness(FakeAgent(web=rows))("web.service.consul", "SRV")
     assert [str(rr.rdata.target) for rr in answer.rr] == ["ok.node.dc1.consul."]
     host = [instance("host", "not..a.name")]
-    assert Asked(FakeAgent(web=host))("web.service.consul").rr == []
-    assert Asked(FakeAgent(web=host))("host.node.consul").rr == []
+    assert DnsHarness(FakeAgent(web=host))("web.service.consul").rr == []
+    assert DnsHarness(FakeAgent(web=host))("host.node.consul").rr == []
 
 
 def test_other_domains() -> None:
-    ask = Asked(FakeAgent(web=fleet(1)), alt_domain=(b"test", b"other"))
+    ask = DnsHarness(FakeAgent(web=fleet(1)), alt_domain=(b"test", b"other"))
     assert len(ask("web.service.test.other").rr) == 1
     assert ask("web.service.consul.example").header.rcode == REFUSED
     assert ask("example.com").header.rcode == REFUSED
@@ -403,7 +408,7 @@ def test_other_domains() -> None:
     ],
 )  # fmt: skip
 def test_names_with_others_below_them_exist(name: str, rcode: int) -> None:
-    answer = Asked(FakeAgent(web=fleet(1)))(name)
+    answer = DnsHarness(FakeAgent(web=fleet(1)))(name)
     assert (answer.header.rcode, answer.rr, answer.auth[0].rtype) == (rcode, [], dns.SOA)
 
 
@@ -418,7 +423,7 @@ def test_names_with_dotted_tags_nodes_and_queries_below_them_exist(later: bool) 
         ]
     )
     agent.queries, agent.later = ["near.me"], later
-    ask = Asked(agent)
+    ask = DnsHarness(agent)
     names = {
         "eu.web.service": NOERROR, "blue.eu.web.service.dc1": NOERROR, "lue.eu.web.service": NXDOMAIN,
         "blue.web.service": NXDOMAIN, "green.web.service": NXDOMAIN, "eu.db.service": NXDOMAIN,
@@ -442,7 +447,7 @@ def test_names_below_are_indexed_once_for_all_questions(monkeypatch: pytest.Monk
     monkeypatch.setattr(
         agent, "_answer", lambda m, r: rows if m == methods.CATALOG_LIST_NODES else answer(m, r)
     )
-    ask = Asked(agent)
+    ask = DnsHarness(agent)
     for number in range(20):
         assert ask(f"x{number}.node.consul").header.rcode == NXDOMAIN
         assert ask(f"x{number}.web.service.consul").header.rcode == NXDOMAIN
@@ -455,7 +460,7 @@ def test_tags_that_no_question_can_name_cost_nothing() -> None:
     web = replace(web, service=replace(web.service, tags=["a." * 20_000, "v1.blue"]))
     tracemalloc.start()
     try:
-        answer = Asked(FakeAgent(web=[web]))("blue.web.service.consul")
+        answer = DnsHarness(FakeAgent(web=[web]))("blue.web.service.consul")
         assert tracemalloc.get_traced_memory()[1] < 10_000_000
     finally:
         tracemalloc.stop()
@@ -473,7 +478,7 @@ def test_prepared_queries_are_not_listed_for_each_question(monkeypatch: pytest.M
         return answer(method, request)
 
     monkeypatch.setattr(agent, "_answer", counted)
-    ask = Asked(agent)
+    ask = DnsHarness(agent)
     for names in ([], ["near.me"]):
         agent.queries = names
         for number in range(10):
@@ -497,13 +502,13 @@ def test_recursors_are_asked_in_order() -> None:
 
     servers = (("192.0.2.1", 1), ("192.0.2.1", 2), ("192.0.2.1", 3))
     rows = [instance("a", "10.0.0.1", own="db.example.com")]
-    ask = Asked(FakeAgent(web=rows), exchange, recursors=servers, recursor_timeout_s=0.5)
+    ask = DnsHarness(FakeAgent(web=rows), exchange, recursors=servers, recursor_timeout_s=0.5)
     assert addresses(ask("www.example.com", tcp=True)) == ["192.0.2.3"]
     assert asked == [(server, True, 0.5) for server in servers]
     alias = ask("web.service.consul")
     assert addresses(alias) == ["192.0.2.3", "db.example.com."]
     assert alias.header.ra == 1
-    none = Asked(FakeAgent(), exchange, recursors=servers[:1])("www.example.com", edns=999)
+    none = DnsHarness(FakeAgent(), exchange, recursors=servers[:1])("www.example.com", edns=999)
     assert (none.header.rcode, none.header.ra, none.header.aa) == (SERVFAIL, 1, 0)
     assert none.ar[0].rtype == dns.OPT
 
@@ -514,7 +519,7 @@ def test_answers_to_other_questions_are_not_passed_on() -> None:
         reply.header.id = int.from_bytes(data[:2], "big")
         return bytes(reply.pack())
 
-    ask = Asked(FakeAgent(), exchange, recursors=(("192.0.2.1", 53),))
+    ask = DnsHarness(FakeAgent(), exchange, recursors=(("192.0.2.1", 53),))
     assert ask("www.example.com").header.rcode == SERVFAIL
 
 
@@ -528,7 +533,7 @@ def test_answers_of_recursors_come_as_they_are_under_the_clients_id() -> None:
         sent.append(data)
         return data[:2] + b"\x81\x80\0\1\0\1\0\0\0\0" + data[12:33] + record
 
-    ask = Asked(FakeAgent(), exchange, recursors=(("192.0.2.1", 53),))
+    ask = DnsHarness(FakeAgent(), exchange, recursors=(("192.0.2.1", 53),))
     answers = [ask.raw(bytes(asked.pack())) for _ in range(3)]
     for answer in answers:
         assert answer is not None
@@ -540,7 +545,7 @@ def test_answers_of_recursors_come_as_they_are_under_the_clients_id() -> None:
 
 
 def test_messages_that_are_none() -> None:
-    ask = Asked(FakeAgent())
+    ask = DnsHarness(FakeAgent())
     answer = bytes.fromhex("123481800001000000000000")
     assert ask.raw(b"") is None
     assert ask.raw(answer) is None
@@ -557,10 +562,10 @@ def test_metadata_as_text() -> None:
     assert rfc1464("k=e`y", "v`") == "k`=e``y=v``"
     assert rfc1464("  k ", "v") == "` ` k` =v"
     meta = {"rack": "7", "RFC1035-a": "plain"}
-    ask = Asked(FakeAgent(web=[instance("a", "10.0.0.1", meta=meta)]))
+    ask = DnsHarness(FakeAgent(web=[instance("a", "10.0.0.1", meta=meta)]))
     assert addresses(ask("a.node.consul", "TXT")) == ['"plain"', '"rack=7"']
     assert len(ask("a.node.consul").ar) == 2
-    bare = Asked(FakeAgent(web=[instance("a", "10.0.0.1", meta=meta)]), node_meta_txt=False)
+    bare = DnsHarness(FakeAgent(web=[instance("a", "10.0.0.1", meta=meta)]), node_meta_txt=False)
     assert bare("a.node.consul").ar == []
     assert len(bare("web.service.consul", "SRV").ar) == 1
     assert len(bare("a.node.consul", "ANY").rr) == 3
@@ -585,7 +590,7 @@ def test_far_away_instances_are_shown_by_their_wan_address() -> None:
         node=replace(row.node, datacenter="dc2", tagged_addresses={"wan": "192.0.2.1"}),
         service=replace(row.service, tagged_addresses={"wan": ServiceAddress("192.0.2.2", 81)}),
     )
-    ask = Asked(FakeAgent(web=[row]), translate_wan_addrs=True)
+    ask = DnsHarness(FakeAgent(web=[row]), translate_wan_addrs=True)
     assert addresses(ask("web.service.dc2.consul")) == ["192.0.2.2"]
     assert addresses(ask("web.service.consul")) == ["10.9.9.9"]
     assert ask("web.service.dc2.consul", "SRV").rr[0].rdata.port == 81
@@ -595,7 +600,7 @@ def test_far_away_instances_are_shown_by_their_wan_address() -> None:
 @pytest.mark.parametrize("kind", ["A", "SRV"])
 def test_the_largest_answers_are_not_made_in_the_callback_of_the_socket(kind: str) -> None:
     question = bytes(dnslib.DNSRecord.question("web.service.consul", kind).pack())
-    server = Asked(FakeAgent(web=fleet(4000))).server
+    server = DnsHarness(FakeAgent(web=fleet(4000))).server
 
     async def run() -> None:
         for _ in range(2):  # the second time, the instances are prepared
@@ -607,7 +612,7 @@ def test_the_largest_answers_are_not_made_in_the_callback_of_the_socket(kind: st
 
 
 def test_an_unknown_address_does_not_exist_without_recursors() -> None:
-    ask = Asked(FakeAgent())
+    ask = DnsHarness(FakeAgent())
     assert ask("9.9.9.9.in-addr.arpa", "PTR").header.rcode == NXDOMAIN
     assert ask("9." * 32 + "ip6.arpa", "PTR").header.rcode == NXDOMAIN
     assert ask("10.in-addr.arpa", "PTR").header.rcode != NXDOMAIN, "there may be names below it"

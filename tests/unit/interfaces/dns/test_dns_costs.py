@@ -6,10 +6,10 @@ import asyncio
 
 import dnslib
 import pytest
-from dns_fakes import Asked, FakeAgent, instance
+from dns_fakes import DnsHarness, FakeAgent, instance
 
 from proconsul.interfaces.dns import resolver
-from proconsul.interfaces.dns.reply import Reply, trim
+from proconsul.interfaces.dns.reply import DnsReply, trim
 from proconsul.util.errors import WireError
 from proconsul.wire import dns
 
@@ -25,20 +25,20 @@ def test_a_long_name_is_refused_before_its_escapes_are_read() -> None:
 def test_metadata_that_cannot_fit_is_not_collected(monkeypatch: pytest.MonkeyPatch) -> None:
     collected = []
 
-    def counting(reply: Reply, *args: object, **options: object) -> object:
+    def counting(reply: DnsReply, *args: object, **options: object) -> object:
         collected.append(len(reply.additional))
         return trim(reply, *args, **options)  # type: ignore[arg-type]  # they are passed on unchanged
 
     monkeypatch.setattr(resolver, "trim", counting)
     rows = [instance(f"n{n}", f"10.0.0.{n}", meta=META) for n in range(20)]
-    answer = Asked(FakeAgent(web=rows))("web.service.consul", "SRV", tcp=True)
+    answer = DnsHarness(FakeAgent(web=rows))("web.service.consul", "SRV", tcp=True)
     assert (len(answer.rr), [record.rtype for record in answer.ar]) == (20, [dns.A] * 20)
     assert max(collected) < 5 * len(META)
 
 
 def test_many_aliases_are_not_followed_in_the_callback_of_the_socket() -> None:
     rows = [instance("n", "10.0.0.1", own="n.node.consul", port=port) for port in range(8)]
-    ask = Asked(FakeAgent(web=rows))
+    ask = DnsHarness(FakeAgent(web=rows))
     question = bytes(dnslib.DNSRecord.question("web.service.consul", "SRV").pack())
 
     async def run() -> bytes | None:

@@ -6,7 +6,7 @@ import pytest
 from envoy.service.discovery.v3 import discovery_pb2
 
 from proconsul.interfaces.xds.requests import decode_request
-from proconsul.interfaces.xds.subscriptions import NAMES_MAX, Request
+from proconsul.interfaces.xds.subscriptions import NAMES_MAX, DeltaRequest
 from proconsul.util.errors import WireError
 
 
@@ -29,7 +29,7 @@ def message() -> discovery_pb2.DeltaDiscoveryRequest:
 def test_all_fields_that_we_use_are_decoded() -> None:
     assert decode_request(message().SerializeToString()) == (
         "gw",
-        Request("t", ("a", "b" * 300, "d"), ("c", "e"), {"v": "1", "w": "2"}, "n", "no"),
+        DeltaRequest("t", ("a", "b" * 300, "d"), ("c", "e"), {"v": "1", "w": "2"}, "n", "no"),
     )
 
 

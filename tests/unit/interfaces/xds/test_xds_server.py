@@ -18,7 +18,7 @@ from proconsul.envoy.resources import CLUSTER, LISTENER, Resource, ResourceSet
 from proconsul.interfaces.xds import stream as xds_stream
 from proconsul.interfaces.xds.server import SERVICE, XdsConfig, XdsServer
 from proconsul.interfaces.xds.stream import Watch
-from proconsul.interfaces.xds.subscriptions import Request, Subscriptions
+from proconsul.interfaces.xds.subscriptions import DeltaRequest, Subscriptions
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 
@@ -143,7 +143,7 @@ def test_stream_from_start_to_end(loop: Callable[..., Any]) -> None:
 
 
 def test_what_strangers_ask_for_is_not_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
-    handled: list[Request] = []
+    handled: list[DeltaRequest] = []
     monkeypatch.setattr(Subscriptions, "handle", lambda _self, request: handled.append(request))
 
     async def scenario(_server: XdsServer, _source: Source, dial: Dial) -> None:
@@ -239,7 +239,7 @@ def test_without_acls_an_invented_token_displaces_no_proxy() -> None:
 
 
 def test_first_requests_are_read_a_few_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(xds_stream, "FIRST_REQUESTS_AT_ONCE", 1)
+    monkeypatch.setattr(xds_stream, "FIRST_REQUESTS_MAX", 1)
     monkeypatch.setattr(xds_stream, "FIRST_REQUEST_S_MAX", 0.3)
 
     async def scenario(server: XdsServer, _source: Source, dial: Dial) -> None:
@@ -277,7 +277,7 @@ def test_stop_ends_streams() -> None:
     run(scenario, stop_grace_s=0.05)
 
 
-def test_silent_streams_without_rights_keep_no_proxy_waiting(
+def test_silent_streams_without_permissions_keep_no_proxy_waiting(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(xds_stream, "FIRST_REQUEST_S_MAX", 3600)

@@ -20,29 +20,29 @@ from proconsul.interfaces.xds.subscriptions import (
     ENTRANCE_WAIT_S_MAX,
     NAMES_MAX,
     TYPES_MAX,
-    Refusal,
-    Request,
-    Response,
+    DeltaRequest,
+    DeltaResponse,
+    Nack,
     Subscriptions,
 )
 from proconsul.interfaces.xds.type_state import REMOVALS_MAX
 from proconsul.util.errors import WireError
 
 
-def names(responses: list[Response]) -> list[tuple[str, list[str], list[str]]]:
+def names(responses: list[DeltaResponse]) -> list[tuple[str, list[str], list[str]]]:
     return [
         (r.type_url.rpartition(".")[2], [x.name for x in r.resources], list(r.removed))
         for r in responses
     ]
 
 
-def handle(subscriptions: Subscriptions, request: Request) -> Refusal | None:
+def handle(subscriptions: Subscriptions, request: DeltaRequest) -> Nack | None:
     return subscriptions.handle(request)
 
 
-def ack(subscriptions: Subscriptions, *responses: Response) -> None:
+def ack(subscriptions: Subscriptions, *responses: DeltaResponse) -> None:
     for response in responses:
-        assert handle(subscriptions, Request(response.type_url, nonce=response.nonce)) is None
+        assert handle(subscriptions, DeltaRequest(response.type_url, nonce=response.nonce)) is None
 
 
 def target(
@@ -63,11 +63,11 @@ def connected(clusters: dict[str, str], listener: str = "1") -> Subscriptions:
     """A stream over which everything has been sent and accepted."""
     subscriptions = Subscriptions()
     subscriptions.update(target(clusters, listener))
-    handle(subscriptions, Request(CLUSTER))
+    handle(subscriptions, DeltaRequest(CLUSTER))
     ack(subscriptions, *subscriptions.poll(0))
-    handle(subscriptions, Request(ENDPOINT, subscribe=tuple(clusters)))
+    handle(subscriptions, DeltaRequest(ENDPOINT, subscribe=tuple(clusters)))
     ack(subscriptions, *subscriptions.poll(0))
-    handle(subscriptions, Request(LISTENER))
+    handle(subscriptions, DeltaRequest(LISTENER))
     ack(subscriptions, *subscriptions.poll(0))
     assert subscriptions.poll(0) == []
     return subscriptions
@@ -75,14 +75,14 @@ def connected(clusters: dict[str, str], listener: str = "1") -> Subscriptions:
 
 def test_start_sends_each_kind_as_it_is_asked_for() -> None:
     subscriptions = Subscriptions()
-    handle(subscriptions, Request(CLUSTER))
+    handle(subscriptions, DeltaRequest(CLUSTER))
     assert subscriptions.poll(0) == []
     subscriptions.update(target({"a": "1", "b": "1"}, "1"))
     first = subscriptions.poll(0)
     assert names(first) == [("Cluster", ["a", "b"], [])]
     assert subscriptions.poll(0) == []
     ack(subscriptions, *first)
-    handle(subscriptions, Request(ENDPOINT, subscribe=("a",)))
+    handle(subscriptions, DeltaRequest(ENDPOINT, subscribe=("a",)))
     second = subscriptions.poll(0)
     assert names(second) == [("ClusterLoadAssignment", ["a"], [])]
 
@@ -90,7 +90,7 @@ def test_start_sends_each_kind_as_it_is_asked_for() -> None:
 def test_an_empty_start_is_answered_once() -> None:
     subscriptions = Subscriptions()
     subscriptions.update(target({}, "1"))
-    handle(subscriptions, Request(CLUSTER))
+    handle(subscriptions, DeltaRequest(CLUSTER))
     (empty,) = subscriptions.poll(0)
     assert names([empty]) == [("Cluster", [], [])]
     ack(subscriptions, empty)
@@ -119,7 +119,7 @@ def test_make_before_break() -> None:
     ack(subscriptions, *added)
     assert subscriptions.poll(0.1) == []  # the listener waits for the endpoints
     assert subscriptions.get_timer() == ENTRANCE_WAIT_S_MAX
-    handle(subscriptions, Request(ENDPOINT, subscribe=("new",)))
+    handle(subscriptions, DeltaRequest(ENDPOINT, subscribe=("new",)))
     endpoints = subscriptions.poll(0.2)
     assert names(endpoints) == [("ClusterLoadAssignment", ["new"], [])]
     ack(subscriptions, *endpoints)
@@ -130,7 +130,7 @@ def test_make_before_break() -> None:
     gone = subscriptions.poll(0.4)
     assert names(gone) == [("Cluster", [], ["old"])]
     ack(subscriptions, *gone)
-    handle(subscriptions, Request(ENDPOINT, unsubscribe=("old",)))
+    handle(subscriptions, DeltaRequest(ENDPOINT, unsubscribe=("old",)))
     assert subscriptions.poll(0.5) == []
 
 
@@ -154,12 +154,12 @@ def test_changed_cluster_gets_its_endpoints_again() -> None:
 def test_reconnect_sends_what_is_missing_and_takes_away_what_is_gone() -> None:
     subscriptions = Subscriptions()
     subscriptions.update(target({"a": "2", "b": "1"}, "1"))
-    handle(subscriptions, Request(CLUSTER, initial_versions={"a": "1", "b": "1", "c": "1"}))
+    handle(subscriptions, DeltaRequest(CLUSTER, initial_versions={"a": "1", "b": "1", "c": "1"}))
     handle(
         subscriptions,
-        Request(ENDPOINT, subscribe=("a", "b"), initial_versions={"a": "2e", "b": "1e"}),
+        DeltaRequest(ENDPOINT, subscribe=("a", "b"), initial_versions={"a": "2e", "b": "1e"}),
     )
-    handle(subscriptions, Request(LISTENER, initial_versions={"listener": "1"}))
+    handle(subscriptions, DeltaRequest(LISTENER, initial_versions={"listener": "1"}))
     first = subscriptions.poll(0)
     assert names(first) == [
         ("Cluster", ["a"], []),
@@ -172,9 +172,9 @@ def test_reconnect_sends_what_is_missing_and_takes_away_what_is_gone() -> None:
 def test_reconnect_with_everything_sends_nothing() -> None:
     subscriptions = Subscriptions()
     subscriptions.update(target({"a": "1"}, "1"))
-    handle(subscriptions, Request(CLUSTER, initial_versions={"a": "1"}))
-    handle(subscriptions, Request(ENDPOINT, ("a",), initial_versions={"a": "1e"}))
-    handle(subscriptions, Request(LISTENER, initial_versions={"listener": "1"}))
+    handle(subscriptions, DeltaRequest(CLUSTER, initial_versions={"a": "1"}))
+    handle(subscriptions, DeltaRequest(ENDPOINT, ("a",), initial_versions={"a": "1e"}))
+    handle(subscriptions, DeltaRequest(LISTENER, initial_versions={"listener": "1"}))
     assert subscriptions.poll(0) == []
 
 
@@ -182,7 +182,7 @@ def test_refused_is_not_repeated_and_keeps_what_it_may_lead_to() -> None:
     subscriptions = connected({"a": "1"})
     subscriptions.update(target({}, "bad"))
     (listener,) = subscriptions.poll(0)
-    refusal = handle(subscriptions, Request(LISTENER, nonce=listener.nonce, error="no good"))
+    refusal = handle(subscriptions, DeltaRequest(LISTENER, nonce=listener.nonce, error="no good"))
     assert refusal is not None
     assert (refusal.reason, refusal.names) == ("no good", ("listener",))
     assert subscriptions.poll(0) == []  # cluster "a" stays: the last good listener leads to it
@@ -196,7 +196,7 @@ def test_a_refused_cluster_delays_no_listener() -> None:
     subscriptions = connected({"a": "1"})
     subscriptions.update(target({"a": "1", "bad": "1"}, "2"))
     (cluster,) = subscriptions.poll(0)
-    handle(subscriptions, Request(CLUSTER, nonce=cluster.nonce, error="no good"))
+    handle(subscriptions, DeltaRequest(CLUSTER, nonce=cluster.nonce, error="no good"))
     assert names(subscriptions.poll(0)) == [("Listener", ["listener"], [])]
 
 
@@ -206,27 +206,27 @@ def test_a_listener_that_was_never_accepted_keeps_no_cluster() -> None:
         ResourceSet.of(Resource(LISTENER, name, "1", b"") for name in ("listener", "bad"))
     )
     (listener,) = subscriptions.poll(0)
-    handle(subscriptions, Request(LISTENER, nonce=listener.nonce, error="port in use"))
+    handle(subscriptions, DeltaRequest(LISTENER, nonce=listener.nonce, error="port in use"))
     assert names(subscriptions.poll(0)) == [("Cluster", [], ["a"])]
 
 
 def test_one_wrong_resource_does_not_keep_the_others_of_its_response_from_envoy() -> None:
     subscriptions, accepted = Subscriptions(), list[str]()
     subscriptions.update(ResourceSet.of(Resource(ROUTE, name, "1", b"") for name in "abcde"))
-    handle(subscriptions, Request(ROUTE, subscribe=tuple("abcde")))
+    handle(subscriptions, DeltaRequest(ROUTE, subscribe=tuple("abcde")))
     for _ in range(7):
         for response in subscriptions.poll(0):
             sent = [resource.name for resource in response.resources]
             error = "no good" if "d" in sent else None
             accepted += () if error else sent
-            handle(subscriptions, Request(ROUTE, nonce=response.nonce, error=error))
+            handle(subscriptions, DeltaRequest(ROUTE, nonce=response.nonce, error=error))
     assert accepted == ["a", "b", "c", "e"]
     assert subscriptions.poll(0) == []
 
 
 def test_subscribing_again_sends_again() -> None:
     subscriptions = connected({"a": "1"})
-    handle(subscriptions, Request(ENDPOINT, subscribe=("a",)))
+    handle(subscriptions, DeltaRequest(ENDPOINT, subscribe=("a",)))
     assert names(subscriptions.poll(0)) == [("ClusterLoadAssignment", ["a"], [])]
 
 
@@ -234,7 +234,7 @@ def test_answer_with_an_old_nonce_is_none() -> None:
     subscriptions = connected({"a": "1"})
     subscriptions.update(target({"a": "2"}, "1"))
     subscriptions.poll(0)
-    assert handle(subscriptions, Request(CLUSTER, nonce="0", error="stale")) is None
+    assert handle(subscriptions, DeltaRequest(CLUSTER, nonce="0", error="stale")) is None
     subscriptions.update(target({"a": "3"}, "1"))
     assert [r.type_url for r in subscriptions.poll(0)] == []
 
@@ -242,7 +242,7 @@ def test_answer_with_an_old_nonce_is_none() -> None:
 def test_explicit_names_and_wildcard() -> None:
     subscriptions = Subscriptions()
     subscriptions.update(target({"a": "1", "b": "1"}, "1"))
-    handle(subscriptions, Request(CLUSTER, subscribe=("a", "missing")))
+    handle(subscriptions, DeltaRequest(CLUSTER, subscribe=("a", "missing")))
     first = subscriptions.poll(0)
     assert names(first)[0] == ("Cluster", ["a"], [])
     ack(subscriptions, *first)
@@ -250,38 +250,38 @@ def test_explicit_names_and_wildcard() -> None:
     assert names(absent) == [("Cluster", [], ["missing"])]
     ack(subscriptions, *absent)
     assert subscriptions.poll(0) == []
-    handle(subscriptions, Request(CLUSTER, subscribe=("*",)))
+    handle(subscriptions, DeltaRequest(CLUSTER, subscribe=("*",)))
     assert names(subscriptions.poll(0)) == [("Cluster", ["b"], [])]
 
 
 def test_type_that_is_not_served_is_answered_as_absent() -> None:
     subscriptions = connected({"a": "1"})
-    handle(subscriptions, Request("type.googleapis.com/x.Secret", subscribe=("s",)))
+    handle(subscriptions, DeltaRequest("type.googleapis.com/x.Secret", subscribe=("s",)))
     assert names(subscriptions.poll(0)) == [("Secret", [], ["s"])]
 
 
 def test_bounds() -> None:
     subscriptions = Subscriptions()
     with pytest.raises(WireError):
-        handle(subscriptions, Request(ENDPOINT, tuple(map(str, range(NAMES_MAX + 1)))))
+        handle(subscriptions, DeltaRequest(ENDPOINT, tuple(map(str, range(NAMES_MAX + 1)))))
     subscriptions = Subscriptions()
     for number in range(TYPES_MAX):
-        handle(subscriptions, Request(f"type/{number}"))
+        handle(subscriptions, DeltaRequest(f"type/{number}"))
     with pytest.raises(WireError):
-        handle(subscriptions, Request("type/more"))
+        handle(subscriptions, DeltaRequest("type/more"))
 
 
 def test_a_refused_route_keeps_its_clusters_until_envoy_drops_it() -> None:
     subscriptions = connected({"a": "1"})
     subscriptions.update(everything({"a": "1"}, "1"))
-    handle(subscriptions, Request(ROUTE, subscribe=("listener",)))
+    handle(subscriptions, DeltaRequest(ROUTE, subscribe=("listener",)))
     ack(subscriptions, *subscriptions.poll(0))
     subscriptions.update(everything({}, "1"))
     (routes,) = subscriptions.poll(0)
-    refusal = handle(subscriptions, Request(ROUTE, nonce=routes.nonce, error="no good"))
+    refusal = handle(subscriptions, DeltaRequest(ROUTE, nonce=routes.nonce, error="no good"))
     assert refusal is not None
     assert subscriptions.poll(0) == []
-    handle(subscriptions, Request(ROUTE, unsubscribe=("listener",)))
+    handle(subscriptions, DeltaRequest(ROUTE, unsubscribe=("listener",)))
     assert names(subscriptions.poll(0)) == [("Cluster", [], ["a"])]
 
 
@@ -307,8 +307,8 @@ def test_envoy_ends_with_the_last_target_and_never_has_a_route_to_nowhere(
     subscriptions = Subscriptions()
     has: dict[str, dict[str, Resource]] = {url: {} for url in SENDING_ORDER}
     for type_url in (CLUSTER, LISTENER):
-        handle(subscriptions, Request(type_url))
-    unanswered: list[Response] = []
+        handle(subscriptions, DeltaRequest(type_url))
+    unanswered: list[DeltaResponse] = []
 
     def receive() -> None:
         for response in subscriptions.poll(0.0):
@@ -320,12 +320,12 @@ def test_envoy_ends_with_the_last_target_and_never_has_a_route_to_nowhere(
             for route in has[ROUTE].values():
                 assert set(route.body.decode().split()) <= has[CLUSTER].keys()
 
-    def answer(response: Response) -> None:
+    def acknowledge(response: DeltaResponse) -> None:
         unanswered.remove(response)
         ack(subscriptions, response)
         for referred in REFERS_TO.get(response.type_url, ()):
             added = tuple(r.name for r in response.resources if r.name not in has[referred])
-            handle(subscriptions, Request(referred, added, response.removed))
+            handle(subscriptions, DeltaRequest(referred, added, response.removed))
             for name in response.removed:
                 has[referred].pop(name, None)
 
@@ -334,19 +334,19 @@ def test_envoy_ends_with_the_last_target_and_never_has_a_route_to_nowhere(
         receive()
         for _ in range(data.draw(st.sampled_from((0, 1, 2, 9)))):
             if unanswered:
-                answer(data.draw(st.sampled_from(unanswered)))
+                acknowledge(data.draw(st.sampled_from(unanswered)))
                 receive()
     for _ in range(40):
         receive()
         for response in unanswered:
-            answer(response)
+            acknowledge(response)
     assert not unanswered
     assert {url: found for url, found in has.items() if found} == everything(*targets[-1]).by_type
 
 
 def test_many_unknown_names_are_reported_in_batches() -> None:
     subscriptions, asked = connected({"a": "1"}), tuple(map(str, range(10_000)))
-    subscriptions.handle(Request(CLUSTER, asked))
+    subscriptions.handle(DeltaRequest(CLUSTER, asked))
     removed: list[str] = []
     while responses := subscriptions.poll(0):
         assert len(responses[0].removed) <= REMOVALS_MAX

@@ -111,7 +111,7 @@ def test_a_missing_loopback_interface_is_not_blamed_on_the_certificate(
 
     async def main() -> None:
         with pytest.raises(ProconsulError, match="bring up the loopback interface"):
-            await ports.Ports(["127.0.0.1:0"], None, ()).open(certificate)
+            await ports.GrpcPorts(["127.0.0.1:0"], None, ()).open(certificate)
 
     asyncio.run(main())
 

@@ -7,24 +7,24 @@ export interface Problem {
   Remedy: string;
 }
 
-export interface Judged {
+export interface Finding {
   State: string;
   Problem: Problem | null;
 }
 
-export interface Member extends Judged {
+export interface Member extends Finding {
   Node: string;
   Address: string;
   WANAddress?: string;
   Leader?: boolean;
 }
 
-export interface Replication extends Judged {
+export interface Replication extends Finding {
   Kind: string;
   LagRows: number | null;
 }
 
-export interface Datacenter extends Judged {
+export interface Datacenter extends Finding {
   Name: string;
   View: string;
   AgeSeconds: number | null;
@@ -34,7 +34,7 @@ export interface Datacenter extends Judged {
   Replication: Replication[];
 }
 
-export interface Link extends Judged {
+export interface Link extends Finding {
   From: string;
   To: string;
   RoundTripMS: number | null;

@@ -1,4 +1,4 @@
-"""Questions about all datacenters, which Consul does not have. docs/all-datacenters.md describes them.
+"""Reports about all datacenters, which Consul does not have. docs/all-datacenters.md describes them.
 
 `routes` loads this module with the first request, since most agents never need it.
 """
@@ -12,13 +12,13 @@ from msgspec import Struct
 from msgspec.structs import astuple
 
 from proconsul.diagnostics.inventory import certificates as expiring
-from proconsul.diagnostics.inventory.calls import calls as all_calls
+from proconsul.diagnostics.inventory.calls import calls as list_calls
+from proconsul.diagnostics.inventory.client import InventoryClient
 from proconsul.diagnostics.inventory.collector import collect
-from proconsul.diagnostics.inventory.facts import Estate
-from proconsul.diagnostics.inventory.inquiry import Inquiry
+from proconsul.diagnostics.inventory.facts import Inventory
 from proconsul.diagnostics.inventory.situation import Loss
 from proconsul.diagnostics.inventory.what_if import UnknownPartError
-from proconsul.diagnostics.inventory.what_if import what_if as predicted
+from proconsul.diagnostics.inventory.what_if import what_if as predict
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.interfaces.http.api import HttpApi
@@ -38,9 +38,9 @@ async def calls(api: HttpApi, req: ApiRequest) -> Response:
             'the token needs service_prefix "" { policy = "read" } and'
             ' node_prefix "" { policy = "read" }, or the same for some names'
         )
-    async with api.estates.slot():
-        estate = await _estate(api, req, authorizer, with_servers=False)
-        report = await compute(all_calls, estate, req.first("service"))
+    async with api.inventories.slot():
+        inventory = await _inventory(api, req, authorizer, with_servers=False)
+        report = await compute(list_calls, inventory, req.first("service"))
     return _respond(api, req, report)
 
 
@@ -54,10 +54,10 @@ async def what_if(api: HttpApi, req: ApiRequest) -> Response:
         raise bad_request(
             "Bad request: name the loss with ?datacenter=DC, ?server=DC/NODE or ?gateway=DC/NODE"
         )
-    async with api.estates.slot():
-        estate = await _estate(api, req, authorizer, with_servers=True)
+    async with api.inventories.slot():
+        inventory = await _inventory(api, req, authorizer, with_servers=True)
         try:
-            report = await compute(predicted, estate, loss)
+            report = await compute(predict, inventory, loss)
         except UnknownPartError as error:
             raise bad_request(f"Bad request: {error}") from None
     return _respond(api, req, report)
@@ -66,29 +66,29 @@ async def what_if(api: HttpApi, req: ApiRequest) -> Response:
 async def certificates(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/certificates"""
     authorizer = await api.agent.access.require_operator_read(api.token(req))
-    inquiry = Inquiry(api.agent.rpc, api.token(req))
+    client = InventoryClient(api.agent.rpc, api.token(req))
     with_tokens = api.config.acls_enabled and authorizer.acl_read()
-    found = await inquiry.everywhere(partial(expiring.inventory, inquiry, with_tokens=with_tokens))
+    found = await client.everywhere(partial(expiring.collect, client, with_tokens=with_tokens))
     if api.config.acls_enabled and not with_tokens:
-        inquiry.note_missing_rule(api.config.datacenter, 'acl = "read" to list tokens')
+        client.note_missing_rule(api.config.datacenter, 'acl = "read" to list tokens')
     primary = api.agent.settings.identity.primary_datacenter
-    report = await compute(expiring.report, found, primary, inquiry.gaps, datetime.now(UTC))
+    report = await compute(expiring.report, found, primary, client.gaps, datetime.now(UTC))
     return _respond(api, req, report)
 
 
-async def _estate(
+async def _inventory(
     api: HttpApi, req: ApiRequest, authorizer: Authorizer, *, with_servers: bool
-) -> Estate:
-    inquiry = Inquiry(api.agent.rpc, api.token(req))
-    datacenters = await collect(inquiry, with_servers=with_servers)
+) -> Inventory:
+    client = InventoryClient(api.agent.rpc, api.token(req))
+    datacenters = await collect(client, with_servers=with_servers)
     # The servers were asked only about the empty prefix, which does not show rules that deny a name.
-    if not authorizer.reads_whole_catalog() and all(gap.cause != "denied" for gap in inquiry.gaps):
-        inquiry.note_missing_rule(
+    if not authorizer.reads_whole_catalog() and all(gap.cause != "denied" for gap in client.gaps):
+        client.note_missing_rule(
             api.config.datacenter, "to read all services and nodes, without exceptions"
         )
     primary = api.agent.settings.identity.primary_datacenter
     default_allows = not api.config.acls_enabled or api.config.default_policy_allows
-    return Estate(datacenters, primary, authorizer, default_allows, inquiry.gaps, budget_s.get())
+    return Inventory(datacenters, primary, authorizer, default_allows, client.gaps, budget_s.get())
 
 
 def _respond(api: HttpApi, req: ApiRequest, report: Struct) -> Response:

@@ -37,7 +37,7 @@ async def why(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def facts_of(api: HttpApi, token: str) -> Callable[[Call], Facts]:
-    """Returns a function that makes the first facts about a call: rights, default policy and time."""
+    """Returns a function that makes the first facts about a call: permissions, default policy and time."""
     from proconsul.diagnostics.explanation.facts import Facts
 
     authorizer = await api.agent.access.authorizer(token)

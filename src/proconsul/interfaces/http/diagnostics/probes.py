@@ -19,7 +19,7 @@ async def matrix(api: HttpApi, req: ApiRequest) -> Response:
     await load("proconsul.diagnostics.probes.viewers")
     with api.viewers.of(token) as viewer:
         index, found = await viewer.matrix.get(seen_index, wait_ns / 1e9)
-    await _operator_token(api, req)  # it may have lost its rights during the wait
+    await _operator_token(api, req)  # it may have lost its permissions during the wait
     tree = {
         "Datacenter": api.config.datacenter,
         "PrimaryDatacenter": found.primary,
@@ -42,17 +42,17 @@ async def servers(api: HttpApi, req: ApiRequest) -> Response:
 async def path(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/federation/test?from=&to="""
     await load("proconsul.diagnostics.probes.paths")
+    from proconsul.diagnostics.probes.client import ProbeClient
     from proconsul.diagnostics.probes.path_ends import End
     from proconsul.diagnostics.probes.paths import PathTest
-    from proconsul.diagnostics.probes.questions import Questions
 
     try:
         source, to = End.parse(_name(req, "from")), End.parse(_name(req, "to"))
     except ValueError as error:
         raise bad_request(f"Bad request: name two ends with ?from= and ?to=; {error}") from None
     token = api.token(req) if source.service and to.service else await _operator_token(api, req)
-    questions = Questions(api.agent.rpc, token, api.config.datacenter)
-    test = PathTest(source, to, questions, await facts_of(api, token))
+    client = ProbeClient(api.agent.rpc, token, api.config.datacenter)
+    test = PathTest(source, to, client, await facts_of(api, token))
     return api.json(req, await test.run())
 
 

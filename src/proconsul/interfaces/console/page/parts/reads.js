@@ -3,7 +3,7 @@
 import { poll, watch } from "../lib/live.js";
 
 /** @import {Intention} from "../../types/consul.js" */
-/** @import {ServiceList} from "../../types/estate.js" */
+/** @import {ServiceList} from "../../types/inventory.js" */
 /** @import {Matrix} from "../../types/federation.js" */
 /** @import {Feed} from "../lib/live.js" */
 

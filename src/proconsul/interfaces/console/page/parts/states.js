@@ -8,7 +8,7 @@ import { icon } from "./icons.js";
 import { anchor, notice, prose, remedy } from "./layout.js";
 import { askForToken, seesEverything } from "./sign-in.js";
 
-/** @import {Remark} from "../../types/estate.js" */
+/** @import {Remark} from "../../types/inventory.js" */
 /** @import {ApiError} from "../lib/api.js" */
 /** @import {View} from "../lib/html.js" */
 /** @import {Feed} from "../lib/live.js" */

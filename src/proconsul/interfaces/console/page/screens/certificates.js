@@ -11,7 +11,7 @@ import { OPERATOR_READ } from "../parts/reads.js";
 import { answered, gapNotices, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
-/** @import {Certificate, CertificateList, Rotation} from "../../types/estate.js" */
+/** @import {Certificate, CertificateList, Rotation} from "../../types/inventory.js" */
 /** @import {View} from "../lib/html.js" */
 /** @import {Tone} from "../parts/icons.js" */
 

@@ -9,7 +9,7 @@ import { matrixFeed, OPERATOR_READ } from "../parts/reads.js";
 import { answered } from "../parts/states.js";
 import { federationMap, linkText } from "./federation-map.js";
 
-/** @import {Datacenter, Judged, Link, Matrix, Problem, Replication} from "../../types/federation.js" */
+/** @import {Datacenter, Finding, Link, Matrix, Problem, Replication} from "../../types/federation.js" */
 /** @import {View} from "../lib/html.js" */
 /** @import {Tone} from "../parts/icons.js" */
 
@@ -57,7 +57,7 @@ function overview(matrix) {
     </div>`;
 }
 
-/** @param {string} label @param {Judged[]} parts @returns {[string, View, Tone | false]} */
+/** @param {string} label @param {Finding[]} parts @returns {[string, View, Tone | false]} */
 function working(label, parts) {
   const worst = URGENCY.find((state) => parts.some(({ State }) => State === state));
   if (!worst) return [label, "None", false];

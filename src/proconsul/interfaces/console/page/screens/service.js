@@ -14,7 +14,7 @@ import { editIntention, intentionTable } from "./intentions.js";
 import { checkSummary } from "./nodes.js";
 
 /** @import {Check, Instance} from "../../types/consul.js" */
-/** @import {Call, Remark} from "../../types/estate.js" */
+/** @import {Call, Remark} from "../../types/inventory.js" */
 /** @import {Feed} from "../lib/live.js" */
 
 const CALLS_MAX = 50;

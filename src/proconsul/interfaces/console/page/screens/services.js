@@ -11,7 +11,7 @@ import { answered, empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { service } from "./service.js";
 
-/** @import {ServiceList, ServiceRow} from "../../types/estate.js" */
+/** @import {ServiceList, ServiceRow} from "../../types/inventory.js" */
 
 const PLACES_MAX = 3;
 

@@ -24,7 +24,7 @@ import { table } from "../parts/table.js";
 import { chosenGrants, grantChips, grantFields, grantNames } from "./grants.js";
 
 /** @import {Token} from "../../types/consul.js" */
-/** @import {Rights, Rule} from "../../types/estate.js" */
+/** @import {Rights, Rule} from "../../types/inventory.js" */
 /** @import {Feed} from "../lib/live.js" */
 
 const NAMED = ["key", "service", "intention", "node", "session", "agent", "event", "query"];

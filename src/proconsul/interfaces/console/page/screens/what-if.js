@@ -9,7 +9,7 @@ import { matrixFeed, OPERATOR_READ } from "../parts/reads.js";
 import { answered, gapNotices, statePage } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
-/** @import {Prediction, Target} from "../../types/estate.js" */
+/** @import {Prediction, Target} from "../../types/inventory.js" */
 /** @import {Datacenter} from "../../types/federation.js" */
 /** @import {Tone} from "../parts/icons.js" */
 

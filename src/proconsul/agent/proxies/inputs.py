@@ -1,7 +1,7 @@
-"""The answers from which the configuration of one proxy is computed.
+"""The results from which the configuration of one proxy is computed.
 
 The first configuration waits for all queries, because Envoy may have everything from before a restart of the
-agent, and would take less for a removal. After that, a query delays only the `Section` that needs it.
+agent, and would take less for a removal. After that, a query delays only the `SnapshotSection` that needs it.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, TypeVar, TypeVarTuple
 
-from proconsul.agent.proxies.queries import Key, Queries, Query
+from proconsul.agent.proxies.queries import ProxyQueries, ProxyQuery, QueryKey
 from proconsul.util.steps import Steps
 
 T = TypeVar("T")
@@ -20,23 +20,23 @@ Arguments = TypeVarTuple("Arguments")
 
 
 @dataclass(slots=True)
-class Section:
-    """A piece of a snapshot without which the rest works, such as one upstream."""
+class SnapshotSection:
+    """A part of a snapshot without which the rest works, such as one upstream."""
 
     value: Any = None
 
 
-class Answers:
+class ProxyInputs:
     """The queries that one computation needs.
 
-    The computation asks for an answer by `get`, which starts the query. It is run again whenever `changed`
-    is set. Queries that it does not ask for any more are ended.
+    The computation asks for a result by `get`, which starts the query. It is run again whenever `changed`
+    is set. Queries that it does not ask for any more are stopped.
     """
 
-    def __init__(self, queries: Queries) -> None:
+    def __init__(self, queries: ProxyQueries) -> None:
         self._queries, self._token = queries, ""
-        self._listening: dict[Key, Query] = {}
-        self._asked: set[Key] = set()
+        self._listening: dict[QueryKey, ProxyQuery] = {}
+        self._used: set[QueryKey] = set()
         """The part of `_listening` that the present run has asked for."""
         self._is_complete = False
         self._sections: dict[str, Any] = {}
@@ -49,25 +49,25 @@ class Answers:
         self.changed = asyncio.Event()
 
     def compute(self, token: str, computation: Steps[T]) -> Steps[T | None]:
-        """Runs a computation that uses `get`. Returns None if it missed an answer that is still to come."""
-        self._token, self._asked, self._is_complete = token, set(), True
+        """Runs a computation that uses `get`. Returns None if it missed a result that is still to come."""
+        self._token, self._used, self._is_complete = token, set(), True
         self.is_token_unknown, self._sections, self.problems = False, {}, []
         result = yield from computation
         if not self._is_complete:
             return None
         if result is not None:
             self._served = self._sections
-        for key in self._listening.keys() - self._asked:
+        for key in self._listening.keys() - self._used:
             self._queries.leave(key, self.changed)
             del self._listening[key]
         return result
 
     def get(
-        self, question: Callable[[Query, *Arguments], Awaitable[T]], *arguments: *Arguments
+        self, fetch: Callable[[ProxyQuery, *Arguments], Awaitable[T]], *arguments: *Arguments
     ) -> T | None:
-        """Returns the newest answer, or None if there is none. The arguments must be hashable."""
-        key = Key(question, arguments, self._token)
-        self._asked.add(key)
+        """Returns the newest result, or None if there is none. The arguments must be hashable."""
+        key = QueryKey(fetch, arguments, self._token)
+        self._used.add(key)
         if (query := self._listening.get(key)) is None:
             query = self._listening[key] = self._queries.listen(key, self.changed)
         self._is_complete &= query.is_settled
@@ -76,13 +76,13 @@ class Answers:
         return value
 
     @contextmanager
-    def section(self, name: str) -> Iterator[Section]:
+    def section(self, name: str) -> Iterator[SnapshotSection]:
         """Isolates a block that sets the section's value. `name` must be unique in the proxy.
 
         While a query of the block is pending, the section has its previous value, or None if it is new. If
         the block raises ValueError, the value is None.
         """
-        section, was_complete, self._is_complete = Section(), self._is_complete, True
+        section, was_complete, self._is_complete = SnapshotSection(), self._is_complete, True
         try:
             yield section
         except ValueError as error:
@@ -96,12 +96,12 @@ class Answers:
     def get_section(
         self,
         name: str,
-        question: Callable[[Query, *Arguments], Awaitable[T]],
+        fetch: Callable[[ProxyQuery, *Arguments], Awaitable[T]],
         *arguments: *Arguments,
     ) -> T | None:
         """Returns the value of a section that consists of a single query."""
         with self.section(name) as section:
-            section.value = self.get(question, *arguments)
+            section.value = self.get(fetch, *arguments)
         value: T | None = section.value
         return value
 
@@ -115,6 +115,6 @@ class Answers:
         self.problems.append(f"{name} is left out: {reason}")
 
     def close(self) -> None:
-        """Ends all queries that no other proxy needs."""
+        """Stops all queries that no other proxy needs."""
         while self._listening:
             self._queries.leave(self._listening.popitem()[0], self.changed)

@@ -35,7 +35,7 @@ from proconsul.domain.prepared_query import PreparedQueryExecuteRequest
 from proconsul.rpc import methods
 
 PATHS_MAX = 64
-"""Limits the questions to the servers, and the size of the report."""
+"""Limits the requests to the servers, and the size of the report."""
 _EVERY_REQUEST = (None, ServiceRouteHTTPMatch(), ServiceRouteHTTPMatch(path_prefix="/"))
 
 
@@ -55,8 +55,8 @@ class _Leg(NamedTuple):
     is_last_resort: bool = False
 
 
-def judge(facts: Facts) -> Report:
-    """Returns the report. It is final if no question was added to `facts.missing`."""
+def diagnose(facts: Facts) -> Report:
+    """Returns the report. It is final if no request was added to `facts.missing`."""
     call, paths, verdicts, problems = facts.call, list[Path](), [], list[Hop]()
     for branch in _limited(facts, entrances(facts)):
         verdict, own = _follow(facts, branch)
@@ -99,9 +99,9 @@ def _branches(facts: Facts, entrance: Entrance) -> Iterator[_Branch]:
         replace(entrance.overrides, name=name, datacenter=hop.datacenter),
     )
     if found.error:
-        yield _Branch((entrance.hop, found.unanswered(hop, f'service:read on "{name}"')))
+        yield _Branch((entrance.hop, found.unknown_hop(hop, f'service:read on "{name}"')))
         return
-    chain = found.answer.chain
+    chain = found.response.chain
     for share, resolver in _shares(chain):
         targets = [chain.targets[key] for key in failover_order(resolver)]
         order = ", or else to ".join(map(_name, targets[:PATHS_MAX]))
@@ -135,8 +135,8 @@ def _of_query(facts: Facts, source: Hop, overrides: DiscoveryChainRequest) -> _B
         reason = f"There is no prepared query {name}."
         return _Branch((source, hop.fails("no-query", reason, "Create it with POST /v1/query.")))
     if found.error:
-        return _Branch((source, found.unanswered(hop)))
-    result, here = found.answer, facts.call.datacenter
+        return _Branch((source, found.unknown_hop(hop)))
+    result, here = found.response, facts.call.datacenter
     mode = overrides.override_mesh_gateway.mode
     for kind, key in gateway_mode_entries(result.service):
         if not mode and result.datacenter != here:
@@ -144,8 +144,8 @@ def _of_query(facts: Facts, source: Hop, overrides: DiscoveryChainRequest) -> _B
                 methods.CONFIG_ENTRY_GET, ConfigEntryQuery(datacenter=here, kind=kind, name=key)
             )
             if entry.error:
-                return _Branch((source, entry.unanswered(hop)))
-            mode = gateway_mode_of(entry.answer.entry)
+                return _Branch((source, entry.unknown_hop(hop)))
+            mode = gateway_mode_of(entry.response.entry)
     target = chains.DiscoveryTarget(
         service=result.service, datacenter=result.datacenter, mesh_gateway=MeshGatewayConfig(mode)
     )
@@ -183,9 +183,9 @@ def _target_hops(facts: Facts, target: chains.DiscoveryTarget, query_result: Fac
     name, here, there = target.service, facts.call.datacenter, target.datacenter
     connecting = gateway_hops(facts, target)
     if there != here:
-        answers = datacenter_hop(facts, there)
-        connecting = [answers] if answers.verdict is Verdict.FAILS else [*connecting, answers]
-        if answers.verdict is not Verdict.WORKS:  # intentions are replicated, so our copy will do
+        servers = datacenter_hop(facts, there)
+        connecting = [servers] if servers.verdict is Verdict.FAILS else [*connecting, servers]
+        if servers.verdict is not Verdict.WORKS:  # intentions are replicated, so our copy will do
             return _Leg(connecting, [intention_hop(facts, name, here, ())])
     proxies = query_result or facts.instances(
         name, there, connect=True, subset=target.subset.filter

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from proconsul.diagnostics.probes.questions import Questions
+from proconsul.diagnostics.probes.client import ProbeClient
 from proconsul.domain.autopilot import SERF_ALIVE, OperatorHealthReply, ServerHealth
 from proconsul.domain.operator import DEFAULT_AUTOPILOT, RaftConfigurationResponse, RaftServer
 from proconsul.federation import reports
@@ -42,7 +42,7 @@ class Servers:
         """By datacenter, node or method."""
         self.silent: set[str] = set()
         self.peers, self.free_bytes, self.calls = PEERS, 50 << 30, 0
-        self.questions = Questions(self.rpc, "secret", "dc1")
+        self.client = ProbeClient(self.rpc, "secret", "dc1")
 
     async def rpc(self, method: Method, request: Any) -> Any:
         self.calls += 1
@@ -70,12 +70,12 @@ class Servers:
             methods.INTERNAL_SERVER_DETAILS: encoded(
                 reports.ServerDetails("1", self.peers, raft, disk)
             ),
-            methods.INTERNAL_FEDERATION_SURVEY: encoded(self._survey(request.datacenter)),
+            methods.INTERNAL_FEDERATION_SURVEY: encoded(self._probe_report(request.datacenter)),
         }[method]
 
-    def _survey(self, source: str) -> reports.Survey:
+    def _probe_report(self, source: str) -> reports.ProbeReport:
         gateways = [reports.RegisteredGateway("g1", "gateway", GATEWAY, GATEWAY)]
-        return reports.Survey(
+        return reports.ProbeReport(
             reports.Status("s1", "dc1", tuple(self.probes[source].values())),
             dict.fromkeys(self.probes, gateways),
             () if source == "dc1" else (reports.ReplicaProgress("intentions", running=True),),

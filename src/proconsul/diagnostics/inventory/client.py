@@ -24,13 +24,13 @@ from proconsul.util.errors import ProconsulError
 T = TypeVar("T")
 
 PING_S = 2.0
-ANSWER_S = 15.0
-"""The time for a long answer, from a datacenter that has answered the ping."""
+RESPONSE_TIMEOUT_S = 15.0
+"""The time for a long response, from a datacenter that has answered the ping."""
 FAILURES = (ProconsulError, OSError)
 _DISABLED = (CONNECT_DISABLED, ACL_DISABLED)
 _REMEDIES = {
-    "denied": "Use a global token that has the rights in this datacenter.",
-    "unsupported": "This needs servers of proconsul. Those of Consul do not know the question.",
+    "denied": "Use a global token that has the permissions in this datacenter.",
+    "unsupported": "This needs servers of proconsul. Those of Consul do not know the RPC.",
     "unreachable": "`proconsul federation status` explains connections that fail.",
 }
 
@@ -51,17 +51,20 @@ def cause_of(error: Exception) -> str:
     return "unsupported" if "rpc: can't find" in str(error) else "unreachable"
 
 
-class Inquiry:
-    """The questions for one report. They accept stale answers, so they work without leaders."""
+class InventoryClient:
+    """The requests for one report. They accept stale responses, so they work without leaders."""
 
     def __init__(self, rpc: RpcCaller, token: str) -> None:
         self._rpc, self._token = rpc, token
         self.gaps: list[Gap] = []
 
-    async def ask(
-        self, method: Method[RequestT, ResponseT], request: RequestT, timeout_s: float = ANSWER_S
+    async def call(
+        self,
+        method: Method[RequestT, ResponseT],
+        request: RequestT,
+        timeout_s: float = RESPONSE_TIMEOUT_S,
     ) -> ResponseT:
-        """Returns the answer. Raises one of `FAILURES`."""
+        """Returns the response. Raises one of `FAILURES`."""
         if hasattr(request, "token"):
             request = with_options(request, token=self._token, allow_stale=True)
         try:
@@ -72,33 +75,35 @@ class Inquiry:
 
     async def ping(self, datacenter: str) -> None:
         """Raises one of `FAILURES` unless a server of the datacenter answers."""
-        await self.ask(methods.STATUS_LEADER, DCSpecificRequest(datacenter=datacenter), PING_S)
+        await self.call(methods.STATUS_LEADER, DCSpecificRequest(datacenter=datacenter), PING_S)
 
     async def datacenters(self) -> list[str]:
         """Returns the sorted names of all known datacenters. Raises one of `FAILURES`."""
-        return sorted(await self.ask(methods.CATALOG_LIST_DATACENTERS, DatacentersRequest()) or ())
+        return sorted(await self.call(methods.CATALOG_LIST_DATACENTERS, DatacentersRequest()) or ())
 
     async def optional(
-        self, subject: str, method: Method[RequestT, ResponseT], request: RequestT
+        self, noun: str, method: Method[RequestT, ResponseT], request: RequestT
     ) -> ResponseT | None:
-        """Returns the answer, or None on failure. A failure adds a gap, unless the feature is disabled."""
+        """Returns the response, or None on failure. A failure adds a gap, unless the feature is disabled."""
         try:
-            return await self.ask(method, request)
+            return await self.call(method, request)
         except FAILURES as error:
             if not any(text in str(error) for text in _DISABLED):
-                self._failed(
-                    getattr(request, method.datacenter_field), f"The {subject} are unknown", error
+                self._note_failure(
+                    getattr(request, method.datacenter_field), f"The {noun} are unknown", error
                 )
             return None
 
-    async def check_read_rights(self, datacenter: str, *resources: str) -> None:
+    async def check_read_permissions(self, datacenter: str, *resources: str) -> None:
         """Adds a gap for each resource whose empty prefix the token may not read there."""
         wanted = [ACLAuthorizationRequest(resource, "", "read") for resource in resources]
         request = RemoteACLAuthorizationRequest(datacenter=datacenter, requests=wanted)
-        for right in await self.optional("token's rights", methods.ACL_AUTHORIZE, request) or ():
-            if not right.allow:
+        for permission in (
+            await self.optional("token's permissions", methods.ACL_AUTHORIZE, request) or ()
+        ):
+            if not permission.allow:
                 self.note_missing_rule(
-                    datacenter, f'{right.resource}_prefix "" {{ policy = "read" }}'
+                    datacenter, f'{permission.resource}_prefix "" {{ policy = "read" }}'
                 )
 
     def note_missing_rule(self, datacenter: str, rule: str) -> None:
@@ -109,14 +114,14 @@ class Inquiry:
     async def everywhere(
         self, collect: Callable[[str], Coroutine[Any, Any, T]]
     ) -> dict[str, T | None]:
-        """Runs `collect` for all datacenters at once. A datacenter that fails gets None and a gap."""
+        """Runs `collect` for all datacenters concurrently. A datacenter that fails gets None and a gap."""
 
         async def attempt(datacenter: str) -> T | None:
             try:
                 await self.ping(datacenter)
                 return await collect(datacenter)
             except FAILURES as error:
-                self._failed(datacenter, "The servers did not answer", error)
+                self._note_failure(datacenter, "The servers did not answer", error)
                 return None
 
         async with TaskScope("all datacenters") as scope:
@@ -125,6 +130,6 @@ class Inquiry:
         self.gaps.sort(key=lambda gap: gap.datacenter)
         return found
 
-    def _failed(self, datacenter: str, what: str, error: Exception) -> None:
+    def _note_failure(self, datacenter: str, what: str, error: Exception) -> None:
         cause = cause_of(error)
         self.gaps.append(Gap(datacenter, cause, f"{what}: {error}", _REMEDIES[cause]))

@@ -1,6 +1,6 @@
-"""What proxies ask the servers. Each function waits for a change, and returns the new answer.
+"""The queries of proxies. Each function waits for a change, and returns the new result.
 
-Answers are reduced to what Envoy needs, so that a new output of a health check wakes no proxy. The watches
+Results are reduced to what Envoy needs, so that a new output of a health check wakes no proxy. The watches
 are those of the reference's agent/proxycfg/state.go.
 """
 
@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from proconsul.agent.mesh.leaf_request import LeafRequest
 from proconsul.agent.proxies.patterns import usable_chain
-from proconsul.agent.proxies.queries import Query
+from proconsul.agent.proxies.queries import ProxyQuery
 from proconsul.domain import catalog, mesh_requests
 from proconsul.domain.acl.requests import ACLTokenGetRequest
 from proconsul.domain.acl.types import ID_SECRET
@@ -27,9 +27,9 @@ from proconsul.domain.mesh_rules import gateway_mode_of, is_terminating, without
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest, ServiceSpecificRequest
 from proconsul.domain.prepared_query import PreparedQueryExecuteRequest
 from proconsul.envoy.endpoints import Endpoint
-from proconsul.envoy.mesh_gateway import RemoteDatacenter, Server
+from proconsul.envoy.mesh_gateway import LocalServer, RemoteDatacenter
 from proconsul.envoy.names import is_valid_sni
-from proconsul.envoy.rbac import Access, access_of
+from proconsul.envoy.rbac import ServiceAccess, access_of
 from proconsul.envoy.registrations import endpoint_of, endpoints_of, exposes_servers
 from proconsul.envoy.settings import Settings
 from proconsul.envoy.tls import Leaf, Trust
@@ -57,14 +57,14 @@ class Instances(Struct, frozen=True):
         return any(endpoint.healthy for endpoint in self.endpoints)
 
 
-async def trust(query: Query) -> Trust | None:
+async def trust(query: ProxyQuery) -> Trust | None:
     """Returns the roots of the mesh, or None while this datacenter has none."""
-    answer = await query.next(methods.CONNECT_CA_ROOTS, DCSpecificRequest())
-    roots = sorted(f"{root.root_cert.strip()}\n" for root in answer.roots or ())
-    return Trust(answer.trust_domain, "".join(roots)) if answer.trust_domain else None
+    response = await query.next(methods.CONNECT_CA_ROOTS, DCSpecificRequest())
+    roots = sorted(f"{root.root_cert.strip()}\n" for root in response.roots or ())
+    return Trust(response.trust_domain, "".join(roots)) if response.trust_domain else None
 
 
-async def leaf(query: Query, service: str, dns_names: tuple[str, ...]) -> Leaf:
+async def leaf(query: ProxyQuery, service: str, dns_names: tuple[str, ...]) -> Leaf:
     """Returns the certificate of a service."""
     request = LeafRequest(query.datacenter, service, dns_names=dns_names, token=query.token)
     issued = (await query.leaves.get(request, query.index)).cert
@@ -72,7 +72,7 @@ async def leaf(query: Query, service: str, dns_names: tuple[str, ...]) -> Leaf:
     return Leaf(service, issued.cert_pem, issued.private_key_pem)
 
 
-async def access(query: Query, service: str, default_allows: bool) -> Access:
+async def access(query: ProxyQuery, service: str, default_allows: bool) -> ServiceAccess:
     """Returns who may call a service.
 
     Changes come from the leader: a follower hears of them later, and never while it is cut off.
@@ -80,63 +80,66 @@ async def access(query: Query, service: str, default_allows: bool) -> Access:
     entry = mesh_requests.IntentionMatchEntry(kinds.DEFAULT_NAMESPACE, service)
     match = mesh_requests.IntentionQueryMatch(MATCH_DESTINATION, [entry])
     request = mesh_requests.IntentionQueryRequest(match=match)
-    answer = await query.next(methods.INTENTION_MATCH, request, allow_stale=query.value is None)
-    if not answer.matches:
+    response = await query.next(methods.INTENTION_MATCH, request, allow_stale=query.value is None)
+    if not response.matches:
         raise ProconsulError("the response has no list of intentions")
-    return access_of(answer.matches[0] or (), default_allows=default_allows)
+    return access_of(response.matches[0] or (), default_allows=default_allows)
 
 
-async def protocol(query: Query, service: str) -> str:
+async def protocol(query: ProxyQuery, service: str) -> str:
     """Returns the protocol that config entries give a service."""
     request = mesh_requests.ServiceConfigRequest(name=service)
-    answer = await query.next(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, request)
-    return Settings(answer.proxy_config).text("protocol").lower() or "tcp"
+    response = await query.next(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, request)
+    return Settings(response.proxy_config).text("protocol").lower() or "tcp"
 
 
 async def chain(
-    query: Query, service: str, overrides: mesh_requests.DiscoveryChainRequest, shares_routes: bool
+    query: ProxyQuery,
+    service: str,
+    overrides: mesh_requests.DiscoveryChainRequest,
+    shares_routes: bool,
 ) -> CompiledDiscoveryChain:
     """Returns the discovery chain of a service."""
-    answer = await query.next(methods.DISCOVERY_CHAIN_GET, replace(overrides, name=service))
-    if answer.chain is None:
+    response = await query.next(methods.DISCOVERY_CHAIN_GET, replace(overrides, name=service))
+    if response.chain is None:
         raise ProconsulError("the response has no discovery chain")
-    return await run_steps(usable_chain(answer.chain, shares_routes=shares_routes))
+    return await run_steps(usable_chain(response.chain, shares_routes=shares_routes))
 
 
-async def gateway_mode(query: Query, kind: str, name: str) -> str:
+async def gateway_mode(query: ProxyQuery, kind: str, name: str) -> str:
     """Returns the mesh gateway mode of a `service-defaults` or `proxy-defaults` entry, or ""."""
     request = mesh_requests.ConfigEntryQuery(kind=kind, name=name)
     return gateway_mode_of((await query.next(methods.CONFIG_ENTRY_GET, request)).entry)
 
 
-async def resolvers(query: Query) -> dict[str, kinds.ServiceResolverConfigEntry]:
+async def resolvers(query: ProxyQuery) -> dict[str, kinds.ServiceResolverConfigEntry]:
     """Returns all resolvers, by the name of their service in lower case."""
     request = mesh_requests.ConfigEntryQuery(kind=kinds.SERVICE_RESOLVER)
-    answer = await query.next(methods.CONFIG_ENTRY_LIST, request)
+    response = await query.next(methods.CONFIG_ENTRY_LIST, request)
     return {
         go_lower(entry.name): entry
-        for entry in answer.entries
+        for entry in response.entries
         if isinstance(entry, kinds.ServiceResolverConfigEntry)
     }
 
 
-async def ingress_has_tls(query: Query, gateway: str) -> bool:
+async def ingress_has_tls(query: ProxyQuery, gateway: str) -> bool:
     """Returns True if the listeners of an ingress gateway speak TLS."""
     request = mesh_requests.ConfigEntryQuery(kind=kinds.INGRESS_GATEWAY, name=gateway)
     entry = (await query.next(methods.CONFIG_ENTRY_GET, request)).entry
     return isinstance(entry, kinds.IngressGatewayConfigEntry) and entry.tls.enabled
 
 
-async def linked_services(query: Query, gateway: str, kind: str) -> list[GatewayService]:
+async def linked_services(query: ProxyQuery, gateway: str, kind: str) -> list[GatewayService]:
     """Returns the services behind an ingress or terminating gateway.
 
     With `*`, anybody's registration adds a name. One that is not a server name is left out: the gateway
     would wait for its certificate for ever, or Envoy would reject the routes of all services.
     """
-    answer = await query.next(
+    response = await query.next(
         methods.CATALOG_GATEWAY_SERVICES, ServiceSpecificRequest(service_name=gateway)
     )
-    links = (link for link in answer.services or () if link.gateway_kind == kind)
+    links = (link for link in response.services or () if link.gateway_kind == kind)
     return [link for link in links if _is_usable(link)]
 
 
@@ -147,9 +150,13 @@ def _is_usable(link: GatewayService) -> bool:
 
 
 async def instances(
-    query: Query, service: str, datacenter: str, subset: kinds.ServiceResolverSubset, connect: bool
+    query: ProxyQuery,
+    service: str,
+    datacenter: str,
+    subset: kinds.ServiceResolverSubset,
+    connect: bool,
 ) -> Instances | None:
-    """Returns the instances of a subset. With `connect`, they are the proxies that answer for it.
+    """Returns the instances of a subset. With `connect`, they are the proxies that accept calls for it.
 
     Returns None if another datacenter hides the service, as it may from a local token. Calls through
     gateways work all the same.
@@ -159,18 +166,18 @@ async def instances(
     request = ServiceSpecificRequest(
         datacenter=datacenter, service_name=service, connect=connect, filter=subset.filter
     )
-    answer = await query.next(methods.HEALTH_SERVICE_NODES, request)
-    nodes = answer.nodes or ()
+    response = await query.next(methods.HEALTH_SERVICE_NODES, request)
+    nodes = response.nodes or ()
     if (
         not nodes
         and datacenter != query.datacenter
-        and (not answer.index or await _has_local_token(query))
+        and (not response.index or await _has_local_token(query))
     ):
         return None
     return _instances(query, service, datacenter, nodes, only_passing=subset.only_passing)
 
 
-async def _has_local_token(query: Query) -> bool:
+async def _has_local_token(query: ProxyQuery) -> bool:
     """Other datacenters filter their responses to such a token by the anonymous policy."""
     if not query.token:
         return False
@@ -184,7 +191,7 @@ async def _has_local_token(query: Query) -> bool:
     return token is not None and token.local
 
 
-async def prepared_query(query: Query, name: str, datacenter: str) -> Instances:
+async def prepared_query(query: ProxyQuery, name: str, datacenter: str) -> Instances:
     """Returns the result of a prepared query. One that does not exist has no instances."""
     query.make_optional()
     await asyncio.sleep(0 if query.value is None else POLL_S)
@@ -192,17 +199,17 @@ async def prepared_query(query: Query, name: str, datacenter: str) -> Instances:
         datacenter=datacenter, query_id_or_name=name, connect=True, allow_stale=True
     )
     try:
-        answer = await query.call(methods.PREPARED_QUERY_EXECUTE, request)
+        response = await query.call(methods.PREPARED_QUERY_EXECUTE, request)
     except ProconsulError as error:
         if QUERY_NOT_FOUND in str(error):
             return Instances(name, datacenter)
         raise
-    nodes = without_ignored_checks(answer.nodes or ())
-    return _instances(query, answer.service, answer.datacenter, nodes)
+    nodes = without_ignored_checks(response.nodes or ())
+    return _instances(query, response.service, response.datacenter, nodes)
 
 
 def _instances(
-    query: Query,
+    query: ProxyQuery,
     service: str,
     datacenter: str,
     nodes: Sequence[catalog.CheckServiceNode],
@@ -219,7 +226,7 @@ def _instances(
     return Instances(service, datacenter, endpoints, terminating)
 
 
-async def mesh_gateways(query: Query, datacenter: str) -> tuple[Endpoint, ...]:
+async def mesh_gateways(query: ProxyQuery, datacenter: str) -> tuple[Endpoint, ...]:
     """Returns the mesh gateways of a datacenter, from its own catalog."""
     request = ServiceDumpRequest(
         datacenter=datacenter, service_kind=catalog.MESH_GATEWAY, use_service_kind=True
@@ -228,11 +235,11 @@ async def mesh_gateways(query: Query, datacenter: str) -> tuple[Endpoint, ...]:
     return endpoints_of(nodes, wan=datacenter != query.datacenter)
 
 
-async def remote_datacenters(query: Query) -> dict[str, RemoteDatacenter]:
+async def remote_datacenters(query: ProxyQuery) -> dict[str, RemoteDatacenter]:
     """Returns the mesh gateways of other datacenters from our own servers, which also know dead ones."""
-    answer = await query.next(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, DCSpecificRequest())
+    response = await query.next(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, DCSpecificRequest())
     found = {}
-    for name, nodes in sorted((answer.datacenter_nodes or {}).items()):
+    for name, nodes in sorted((response.datacenter_nodes or {}).items()):
         if name != query.datacenter:
             exposing = [node for node in nodes or () if exposes_servers(node.service)]
             gateways = endpoints_of(nodes or (), wan=True)
@@ -241,8 +248,10 @@ async def remote_datacenters(query: Query) -> dict[str, RemoteDatacenter]:
     return found
 
 
-async def servers(query: Query) -> tuple[Server, ...]:
+async def servers(query: ProxyQuery) -> tuple[LocalServer, ...]:
     """Returns the servers of our datacenter."""
     request = ServiceSpecificRequest(service_name=catalog.CONSUL_SERVICE)
     nodes = (await query.next(methods.HEALTH_SERVICE_NODES, request)).nodes or ()
-    return tuple(sorted(Server(node.node.node, endpoint_of(node, wan=False)) for node in nodes))
+    return tuple(
+        sorted(LocalServer(node.node.node, endpoint_of(node, wan=False)) for node in nodes)
+    )

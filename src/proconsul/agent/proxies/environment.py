@@ -1,4 +1,4 @@
-"""What the configuration of a proxy takes from its agent, besides the servers' answers."""
+"""What the configuration of a proxy takes from its agent, besides the servers' results."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from proconsul.domain.catalog import ExposePath, NodeService
 
 
 @dataclass(frozen=True, slots=True)
-class Surroundings:
+class ProxyEnvironment:
     """The agent of a proxy."""
 
     datacenter: str

@@ -19,7 +19,7 @@ from proconsul.domain.federation import (
 )
 from proconsul.domain.operator import RaftServer
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
-from proconsul.federation.reports import ServerDetails, Survey
+from proconsul.federation.reports import ProbeReport, ServerDetails
 from proconsul.federation.status import SERVERS_MAX
 from proconsul.federation.status_causes import is_denial
 from proconsul.rpc import methods
@@ -30,13 +30,13 @@ from proconsul.util.errors import ProconsulError
 
 T = TypeVar("T")
 
-ANSWER_S = 3.0
-SURVEY_S = STATUS_S + 2
+RESPONSE_TIMEOUT_S = 3.0
+PROBE_REPORT_TIMEOUT_S = STATUS_S + 2
 
 
 @dataclass(frozen=True, slots=True)
-class Reply(Generic[T]):
-    """An answer, or the problem that came instead."""
+class ProbeResult(Generic[T]):
+    """A response, or the problem that came instead."""
 
     value: T | None = None
     problem: Problem | None = None
@@ -46,50 +46,56 @@ class Reply(Generic[T]):
         return self.problem.cause if self.problem else ""
 
 
-class Questions:
-    """The questions of one token. `home` is the datacenter of this agent."""
+class ProbeClient:
+    """The requests of one token. `home` is the datacenter of this agent."""
 
     def __init__(self, rpc: RpcCaller, token: str, home: str) -> None:
         self.rpc, self.token, self.home = rpc, token, home
 
-    async def datacenters(self) -> Reply[list[str] | None]:
+    async def datacenters(self) -> ProbeResult[list[str] | None]:
         """Returns the datacenters that have a server in the WAN pool."""
-        return await self._ask(
-            methods.CATALOG_LIST_DATACENTERS, DatacentersRequest(), self.home, ANSWER_S
+        return await self._call(
+            methods.CATALOG_LIST_DATACENTERS, DatacentersRequest(), self.home, RESPONSE_TIMEOUT_S
         )
 
-    async def read(self, method: Method[DCSpecificRequest, T], datacenter: str) -> Reply[T]:
-        """Makes a call without arguments. It allows a stale answer, since there may be no leader."""
+    async def read(self, method: Method[DCSpecificRequest, T], datacenter: str) -> ProbeResult[T]:
+        """Makes a call without arguments. It allows a stale response, since there may be no leader."""
         request = DCSpecificRequest(datacenter=datacenter, token=self.token, allow_stale=True)
-        return await self._ask(method, request, datacenter, ANSWER_S)
+        return await self._call(method, request, datacenter, RESPONSE_TIMEOUT_S)
 
-    async def peers(self, datacenter: str) -> Reply[list[RaftServer]]:
+    async def peers(self, datacenter: str) -> ProbeResult[list[RaftServer]]:
         """Returns the members of Raft. Servers of Consul answer this, too."""
         reply = await self.read(methods.OPERATOR_RAFT_GET_CONFIGURATION, datacenter)
         return (
-            Reply((reply.value.servers or [])[:SERVERS_MAX])
+            ProbeResult((reply.value.servers or [])[:SERVERS_MAX])
             if reply.value
-            else Reply(problem=reply.problem)
+            else ProbeResult(problem=reply.problem)
         )
 
-    async def survey(self, datacenter: str, node: str) -> Reply[Survey]:
+    async def probe_report(self, datacenter: str, node: str) -> ProbeResult[ProbeReport]:
         """Returns the probes of one server, or of any if `node` is empty."""
         return await self._report(
-            methods.INTERNAL_FEDERATION_SURVEY, datacenter, node, Survey, SURVEY_S
+            methods.INTERNAL_FEDERATION_SURVEY,
+            datacenter,
+            node,
+            ProbeReport,
+            PROBE_REPORT_TIMEOUT_S,
         )
 
-    async def best_survey(self, datacenter: str, peers: Reply[list[RaftServer]]) -> Reply[Survey]:
+    async def best_probe_report(
+        self, datacenter: str, peers: ProbeResult[list[RaftServer]]
+    ) -> ProbeResult[ProbeReport]:
         """Prefers the leader, because only it replicates, and all agents then share its probes."""
         leader = leader_of(peers.value or [])
-        reply = await self.survey(datacenter, leader)
+        reply = await self.probe_report(datacenter, leader)
         if leader and reply.problem and reply.cause != findings.DENIED:
-            reply = await self.survey(datacenter, "")
-        return Reply(problem=peers.problem) if reply.problem and peers.problem else reply
+            reply = await self.probe_report(datacenter, "")
+        return ProbeResult(problem=peers.problem) if reply.problem and peers.problem else reply
 
-    async def details(self, datacenter: str, node: str) -> Reply[ServerDetails]:
+    async def details(self, datacenter: str, node: str) -> ProbeResult[ServerDetails]:
         """Returns the details of one server, or of any if `node` is empty."""
         method = methods.INTERNAL_SERVER_DETAILS
-        return await self._report(method, datacenter, node, ServerDetails, ANSWER_S)
+        return await self._report(method, datacenter, node, ServerDetails, RESPONSE_TIMEOUT_S)
 
     async def _report(
         self,
@@ -98,30 +104,30 @@ class Questions:
         node: str,
         kind: type[T],
         timeout_s: float,
-    ) -> Reply[T]:
+    ) -> ProbeResult[T]:
         request = ServerReportRequest(datacenter=datacenter, node=node, token=self.token)
         asked = f"{node} in {datacenter}" if node else datacenter
-        reply = await self._ask(method, request, asked, timeout_s)
+        reply = await self._call(method, request, asked, timeout_s)
         try:
             return (
-                Reply(msgspec.json.decode(reply.value.document, type=kind))
+                ProbeResult(msgspec.json.decode(reply.value.document, type=kind))
                 if reply.value
-                else Reply(problem=reply.problem)
+                else ProbeResult(problem=reply.problem)
             )
         except msgspec.DecodeError as error:
             reason = f"The report of {asked} cannot be read: {error}"
             remedy = "Run the same version of proconsul there and on this agent."
-            return Reply(problem=Problem(findings.CANNOT_PROBE, reason, remedy))
+            return ProbeResult(problem=Problem(findings.CANNOT_PROBE, reason, remedy))
 
-    async def _ask(
+    async def _call(
         self, method: Method[RequestT, ResponseT], request: RequestT, asked: str, timeout_s: float
-    ) -> Reply[ResponseT]:
+    ) -> ProbeResult[ResponseT]:
         try:
             async with asyncio.timeout(timeout_s):
                 response = await self.rpc(method, request)
-                return Reply(response)
+                return ProbeResult(response)
         except (ProconsulError, OSError) as error:  # a timeout is an OSError without a text
-            return Reply(problem=_problem(asked, str(error) or f"silent for {timeout_s:g} s"))
+            return ProbeResult(problem=_problem(asked, str(error) or f"silent for {timeout_s:g} s"))
 
 
 def leader_of(peers: list[RaftServer]) -> str:
@@ -137,7 +143,7 @@ def _problem(asked: str, error: str) -> Problem:
         remedy = "Look at it from a server of proconsul, or migrate it."
         return Problem(findings.CANNOT_PROBE, f"{asked} cannot report: {error}", remedy)
     if "rpc: can't find" in error:
-        reason = f"The question for {asked} reached a server of Consul or of an older proconsul."
+        reason = f"The request for {asked} reached a server of Consul or of an older proconsul."
         remedy = "Ask a server of proconsul directly, or upgrade the servers."
         return Problem(findings.CANNOT_PROBE, reason, remedy)
     reason = f"{asked} does not answer: {error}"
