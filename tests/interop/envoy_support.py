@@ -171,6 +171,7 @@ def tls_echo(name: str, names: list[str], folder: Path) -> TlsEcho:
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.load_cert_chain(cert_file, key_file)
     client = ssl.create_default_context(cafile=str(cert_file))
+    client.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the certificates have no key IDs
     return TlsEcho(name, server, client)
 
 

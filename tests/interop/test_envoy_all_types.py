@@ -72,6 +72,7 @@ def test_requests_succeed_while_everything_behind_the_listener_is_replaced(
     authority = TestAuthority(tmp_path)
     old, new = (authority.issue(name, [name, "web.example"]) for name in ("old", "new"))
     context = ssl.create_default_context(cafile=authority.ca_file)
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the certificates have no key IDs
     address = ("127.0.0.1", free_port("127.0.0.1"))
     responses: list[tuple[str, str]] = []
     enough = asyncio.Event()

@@ -58,6 +58,7 @@ def test_connect_envoy_finds_the_agents_tls(
         process.kill()
         process.wait()
     context = ssl.create_default_context(cafile=files.ca)
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the certificates have no key IDs
     with (
         socket.create_connection((agent.address, 8502), 5) as connection,
         context.wrap_socket(connection, server_hostname="server.dc1.consul") as secured,

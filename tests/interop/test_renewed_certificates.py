@@ -59,6 +59,7 @@ def test_all_ports_show_it(tmp_path: Path) -> None:
 def _presented(listener: socket.socket, files: CertificateFiles) -> str:
     """Accepts one connection, and returns the certificate of the dialler."""
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=files.ca)
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the certificates have no key IDs
     context.verify_mode = ssl.CERT_REQUIRED
     context.load_cert_chain(files.certificate, files.key)
     listener.settimeout(1)

@@ -238,6 +238,7 @@ class Client:
         context = ssl.create_default_context(
             cafile=s.ca_file or None, capath=None if s.ca_file else s.ca_path or None
         )
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13 is stricter than Consul
         if not s.verify:
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE

@@ -59,6 +59,11 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
         running.add_done_callback(self._thread_is_done)
         return running
 
+    @override
+    async def shutdown_default_executor(self, timeout: float | None = None) -> None:
+        """Ignores the timeout of Python 3.12 and later, which would expire before the threads exit."""
+        await super().shutdown_default_executor()
+
     def _thread_is_done(self, _: asyncio.Future[Any]) -> None:
         self._virtual.threads_at_work -= 1
 

@@ -29,6 +29,10 @@ HEADER_TEXT_BYTES_MAX = 256 * 1024
 REQUEST_HEADER_BYTES_MAX = 1024
 """A real header has less than 100 bytes. It is limited because errors repeat the name of the method."""
 _HEADER_FIELDS_MAX = 16
+_LEVELS_MAX = 1024
+"""msgpack's unpacker refuses deeper nesting."""
+_NOT_CONTAINERS = bytes({*range(256)} - {*range(0x80, 0xA0), *range(0xDC, 0xE0)})
+"""All bytes that cannot begin a list or a map."""
 READ_BYTES = 8192
 PART_BYTES = 256 * 1024
 """About this much of a body is copied in one call."""
@@ -272,6 +276,8 @@ class MessageDecoder(Generic[T]):
 
     def _take_short(self, data: bytes) -> bool:
         """Keeps the message for `next` and returns True if `data` is exactly one, as most reads are."""
+        if len(data) > _LEVELS_MAX and len(data.translate(None, _NOT_CONTAINERS)) > _LEVELS_MAX:
+            return False  # it may be too deep, and msgspec's own limit depends on Python's version
         try:
             header, body = _SHORT_MESSAGE.decode(_PAIR + data)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):

@@ -103,6 +103,7 @@ def _context(skip_verify: bool, alpn: str) -> ssl.SSLContext:
         context.verify_mode = ssl.CERT_NONE
     else:
         context = ssl.create_default_context()
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13 is stricter than Consul
     if alpn:
         context.set_alpn_protocols([alpn])
     return context

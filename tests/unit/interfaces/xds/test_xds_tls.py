@@ -137,6 +137,7 @@ def _pems(files: CertificateFiles) -> tuple[bytes, bytes]:
 async def _names(port: int, ca_file: str) -> list[str]:
     """The names that the server's certificate has now."""
     context = ssl.create_default_context(cafile=ca_file)
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the certificates have no key IDs
     context.check_hostname = False
     context.set_alpn_protocols(["h2"])
     async with asyncio.timeout(10):
