@@ -74,9 +74,7 @@ def _template(data: bytes) -> object:
     text = data.decode("utf-8", "surrogateescape")
     service = ServiceQuery(service=text, tags=[text])
     template = QueryTemplateOptions(type="name_prefix_match", regexp="^a-(.*)$")
-    compiled = run_to_completion(
-        compile_template(PreparedQuery(template=template, service=service))
-    )
+    compiled = compile_template(PreparedQuery(template=template, service=service))
     return run_to_completion(compiled.render(text))
 
 

@@ -36,15 +36,15 @@ from proconsul.domain.catalog import CheckServiceNode, HealthCheck, NodeService,
 from proconsul.domain.config_entries.entry import ConfigEntryError, InvalidEntryError
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.decode_steps import decode_steps
-from proconsul.domain.filters.filter import FilterError, filter_in_steps
+from proconsul.domain.decoding import decode_steps
+from proconsul.domain.filters.filter import FilterError, compile_filter
 from proconsul.domain.golang.decode import decode_service_definition
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.golang.parse import GoDecodeError, parse_json, with_floats
 from proconsul.domain.golang.weak_decode import WeakDecodeError
 from proconsul.domain.json_view import json_view
 from proconsul.domain.messages import MessageType
-from proconsul.domain.regexps.regexps import RegexpError, compile_regexp
+from proconsul.domain.regexp import RegexpError, compile_regexp
 from proconsul.gossip import keyring_file
 from proconsul.gossip.core.memberlist import MemberlistConfig
 from proconsul.gossip.core.serf import Serf, SerfConfig
@@ -103,7 +103,7 @@ def _text_of(decoder: Callable[[str], object]) -> Callable[[bytes], object]:
 
 
 def _filter(text: str) -> object:
-    return run_to_completion(filter_in_steps(text, CheckServiceNode))
+    return compile_filter(text, CheckServiceNode)
 
 
 def _groups(text: str) -> object:
@@ -276,7 +276,7 @@ def _rpc() -> list[Target]:
     return [
         Target(
             "large RPC request",
-            lambda d: run_to_completion(decode_steps(d, RegisterRequest)),
+            lambda d: decode_steps(d, RegisterRequest),
             [encode(_REGISTRATION)],
         ),
         Target("RPC requests", _all_of(netrpc.request_decoder), [call, call * 3]),

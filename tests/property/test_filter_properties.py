@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from proconsul.domain import catalog as c
 from proconsul.domain.filters.fields import Fields, Mapping, Record, Sequence, fields_of
-from proconsul.domain.filters.filter import filter_in_steps
+from proconsul.domain.filters.filter import compile_filter
 from proconsul.domain.filters.grammar import parse
 from proconsul.domain.filters.tree import Both, Either, Expression, Match, Not, Operator
 from proconsul.util.steps import run_to_completion
@@ -131,7 +131,7 @@ def compare(operator: Operator, found: Any, wanted: str | None) -> bool:
 def test_a_batch_of_rows_is_evaluated_like_each_row_alone(
     expression: str, rows: list[c.CheckServiceNode]
 ) -> None:
-    tree, fields = run_to_completion(parse(expression)), fields_of(c.CheckServiceNode)
+    tree, fields = parse(expression), fields_of(c.CheckServiceNode)
     wanted = [row for row in rows if holds(tree, row, fields)]
-    compiled = run_to_completion(filter_in_steps(expression, c.CheckServiceNode))
-    assert run_to_completion(compiled.rows_in_steps(rows)) == wanted
+    compiled = compile_filter(expression, c.CheckServiceNode)
+    assert run_to_completion(compiled.select(rows)) == wanted

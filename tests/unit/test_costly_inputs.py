@@ -16,7 +16,7 @@ from proconsul.domain.acl.rules import Rule, RulesError
 from proconsul.domain.acl.translate import translate_legacy_rules
 from proconsul.domain.filters import grammar
 from proconsul.domain.filters.filter import FilterError
-from proconsul.domain.regexps.regexps import RegexpError, compile_regexp, matching
+from proconsul.domain.regexp import RegexpError, compile_regexp, matching
 from proconsul.gossip.targets import TargetError, parse_target, resolve
 from proconsul.net import tcp
 from proconsul.net.stream import memory_pair

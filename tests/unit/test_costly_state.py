@@ -11,7 +11,7 @@ from proconsul.domain import catalog as c
 from proconsul.domain.acl.names import Names
 from proconsul.domain.base import encode
 from proconsul.domain.bounds import excess_in_node
-from proconsul.domain.filters.filter import filter_in_steps
+from proconsul.domain.filters.filter import compile_filter
 from proconsul.domain.kv import KV_GET_TREE, DirEntry
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.txn import TxnCheckOp, TxnKVOp, TxnOp, TxnReadRequest
@@ -44,9 +44,7 @@ def _web(number: int, **fields: Any) -> c.NodeService:
 
 
 def _filtered(expression: str, rows: list[c.CheckServiceNode]) -> tuple[int, Any]:
-    return _counted(
-        run_to_completion(filter_in_steps(expression, c.CheckServiceNode)).rows_in_steps(rows)
-    )
+    return _counted(compile_filter(expression, c.CheckServiceNode).select(rows))
 
 
 @pytest.mark.parametrize("expression", ["Checks.Name == last", 'Checks.Name matches "l.st"'])

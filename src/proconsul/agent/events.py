@@ -19,12 +19,9 @@ from proconsul.domain.catalog import NodeService
 from proconsul.domain.errors import DomainError
 from proconsul.domain.events import event_index
 from proconsul.domain.operator import USER_EVENT_PREFIX
-from proconsul.domain.regexps.regexps import (
-    SMALL_EFFORT_MAX,
-    SMALL_PROGRAM_MAX,
+from proconsul.domain.regexp import (
     RegexpError,
-    matching_in_steps,
-    regexp_in_steps,
+    compile_regexp,
 )
 from proconsul.gossip.core.serf import UserEvent as GossipEvent
 from proconsul.runtime.scheduler import start_steps
@@ -36,6 +33,8 @@ log = logging.getLogger("proconsul.agent")
 EVENTS_MAX = 256
 WAITING_MAX = 1024
 """How many events may wait while the filters of an earlier one are applied."""
+_FILTER_SIZE_MAX = 1536
+"""The limit for the size of each regular expression of an event, which every agent compiles."""
 VERSION_MAX = 1
 REMOTE_EXEC = "_rexec"
 
@@ -89,7 +88,7 @@ def decode_event(data: bytes) -> UserEvent:
 _HEX = frozenset("0123456789abcdef")
 
 
-def check_event(event: UserEvent) -> Steps[None]:
+def check_event(event: UserEvent) -> None:
     """Raises `DomainError` with Consul's text for an event that must not be fired."""
     if not event.name:
         raise DomainError("User event missing name")
@@ -98,7 +97,7 @@ def check_event(event: UserEvent) -> Steps[None]:
     filters = ("node", event.node_filter), ("service", event.service_filter)
     for what, expression in (*filters, ("tag", event.tag_filter)):
         try:
-            yield from regexp_in_steps(expression, SMALL_PROGRAM_MAX)
+            compile_regexp(expression, _FILTER_SIZE_MAX)
         except RegexpError as error:
             raise DomainError(f"Invalid {what} filter: {error}") from None
 
@@ -157,7 +156,7 @@ class UserEvents:
         while self._waiting:
             event = self._waiting[0].event
             try:
-                if (yield from self._meant(event)):
+                if self._meant(event):
                     self._accept(self._waiting[0])
             except RegexpError as error:
                 log.error("Failed to parse filter for event: event=%s error=%s", event.name, error)
@@ -180,31 +179,20 @@ class UserEvents:
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
 
-    def _meant(self, event: UserEvent) -> Steps[bool]:
+    def _meant(self, event: UserEvent) -> bool:
         """Whether the filters match this agent. Raises `RegexpError` for an invalid filter."""
-        if event.node_filter and not (
-            yield from matching_in_steps(event.node_filter, (self._node,))
-        ):
+        if event.node_filter and not _select(event.node_filter, (self._node,)):
             return False
         if not event.service_filter:
             return True
         services = list(self._services())
-        names = yield from matching_in_steps(
-            event.service_filter, {service.service for service in services}
-        )
+        names = _select(event.service_filter, {service.service for service in services})
         services = [service for service in services if service.service in names]
         if not event.tag_filter:
             return bool(services)
-        tags = yield from _tags_of(services)
-        return bool((yield from matching_in_steps(event.tag_filter, tags)))
+        tags = (tag for service in services for tag in service.tags or ())
+        return bool(_select(event.tag_filter, tags))
 
 
-def _tags_of(services: Iterable[NodeService]) -> Steps[set[str]]:
-    """Returns the tags of the services. It stops once there are too many for any filter to be applied."""
-    tags: set[str] = set()
-    for service in services:
-        tags.update(service.tags or ())
-        if len(tags) > SMALL_EFFORT_MAX:  # each text costs at least one unit
-            break
-        yield
-    return tags
+def _select(expression: str, names: Iterable[str]) -> set[str]:
+    return compile_regexp(expression, _FILTER_SIZE_MAX).select(names)

@@ -17,7 +17,7 @@ FILTER_FLAGS = (
 
 def check_filters(parsed: Parsed) -> dict[str, str]:
     """Returns the filters as query parameters. Raises `CommandError`."""
-    from proconsul.domain.regexps.regexps import RegexpError, compile_regexp
+    from proconsul.domain.regexp import RegexpError, compile_regexp
 
     for name in ("node", "service", "tag"):
         try:

@@ -27,7 +27,6 @@ from msgspec import UNSET, Raw, UnsetType
 from proconsul.domain.fields import Tag, declared_fields, untagged
 from proconsul.util.errors import WireError
 from proconsul.util.naming import go_name
-from proconsul.util.steps import Steps, run_to_completion
 from proconsul.wire.msgpack import unpack_large, unpack_text
 
 T = TypeVar("T")
@@ -80,14 +79,8 @@ class SelfMarshalled(GoStruct, frozen=True, gc=False):
 
     @classmethod
     def from_wire(cls, data: bytes | memoryview) -> Self:
-        """Decodes the result of `to_wire`. Raises `WireError`. A subclass implements this or `wire_steps`."""
-        return run_to_completion(cls.wire_steps(data))
-
-    @classmethod
-    def wire_steps(cls, data: bytes | memoryview) -> Steps[Self]:
-        """Does the same as `from_wire`, in steps."""
-        yield
-        return cls.from_wire(data)
+        """Decodes the result of `to_wire`. Raises `WireError`. Every subclass implements it."""
+        raise NotImplementedError
 
 
 @cache

@@ -11,22 +11,16 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from proconsul.domain.errors import DomainError
 from proconsul.domain.prepared_query import NAME_PREFIX_MATCH, PreparedQuery, ServiceQuery
-from proconsul.domain.regexps.regexps import RegexpError, regexp_in_steps
-from proconsul.util.steps import ROWS_PER_STEP, Effort, Steps, TooCostlyError
-
-if TYPE_CHECKING:
-    from proconsul.domain.regexps.engine import Regexp
+from proconsul.domain.regexp import SEARCH_COST_MAX, RegexpError, compile_regexp
 
 NAME_CHARS_MAX = 1024
 """Everybody may ask for any name, and the expression checks each of its characters."""
-EFFORT_MAX = 400_000
-"""The limit of the expression for one name, about 20 ms, since everybody may ask repeatedly."""
 INTERPOLATIONS_MAX = 1024
 """The limit of `$` in all texts of a template. Each may be replaced by the whole name."""
 _INTERPOLATION_CHARS_MAX = 1024
@@ -57,23 +51,24 @@ class _Part(NamedTuple):
     group: int | None = None
 
 
-def compile_template(query: PreparedQuery) -> Steps[CompiledTemplate]:
-    """Parses a template in steps. Raises `TemplateError` or `UnsupportedTemplate`."""
+def compile_template(query: PreparedQuery) -> CompiledTemplate:
+    """Parses a template. Raises `TemplateError` or `UnsupportedTemplate`."""
     template = query.template
     if template.type != NAME_PREFIX_MATCH:
         raise TemplateError(f"Bad Template.Type '{template.type}'")
-    texts = yield from _parsed(query.service)
+    texts = _parsed(query.service)
     if re.search("[\udc80-\udcff]", template.regexp):
         raise TemplateError("Bad Regexp: error parsing regexp: invalid UTF-8")
     try:
-        regexp = (yield from regexp_in_steps(template.regexp)) if template.regexp else None
+        if template.regexp:
+            compile_regexp(template.regexp, captures=True)
     except RegexpError as error:
-        kind = UnsupportedTemplate if _is_ours(error) else TemplateError
+        kind = UnsupportedTemplate if error.may_be_valid else TemplateError
         raise kind(f"Bad Regexp: {error}") from error
-    return CompiledTemplate(query, texts, regexp)
+    return CompiledTemplate(query, texts)
 
 
-def _parsed(service: ServiceQuery) -> Steps[dict[str, list[_Part]]]:
+def _parsed(service: ServiceQuery) -> dict[str, list[_Part]]:
     """Returns the parts of each text that has a `$`."""
     found: list[tuple[str, str]] = []
 
@@ -82,7 +77,7 @@ def _parsed(service: ServiceQuery) -> Steps[dict[str, list[_Part]]]:
         return text
 
     _rewritten(service, note)
-    texts, interpolations, count = dict[str, list[_Part]](), 0, 0
+    texts, interpolations = dict[str, list[_Part]](), 0
     for path, text in found:
         interpolations += text.count("$")
         if interpolations > INTERPOLATIONS_MAX:
@@ -90,23 +85,17 @@ def _parsed(service: ServiceQuery) -> Steps[dict[str, list[_Part]]]:
                 f"Service{path}: a template may have {INTERPOLATIONS_MAX} interpolations at most"
             )
         if text not in texts:
-            texts[text] = []
-            for part in _parts(path, text):
-                texts[text].append(part)
-                if (count := count + 1) % ROWS_PER_STEP == 0:
-                    yield
+            texts[text] = list(_parts(path, text))
     return texts
 
 
 class CompiledTemplate:
     """A template that can be rendered. `compile_template` makes it."""
 
-    def __init__(
-        self, query: PreparedQuery, texts: dict[str, list[_Part]], regexp: Regexp | None
-    ) -> None:
-        self._query, self._texts, self._regexp = query, texts, regexp
+    def __init__(self, query: PreparedQuery, texts: dict[str, list[_Part]]) -> None:
+        self._query, self._texts = query, texts
 
-    def render(self, name: str, segment: str = "") -> Steps[PreparedQuery]:
+    def render(self, name: str, segment: str = "") -> PreparedQuery:
         """Returns the query for `name`.
 
         Raises `UnsupportedTemplate` if the name has more than `NAME_CHARS_MAX` characters, or if the
@@ -117,39 +106,33 @@ class CompiledTemplate:
             raise UnsupportedTemplate(
                 f"Name of {len(name)} characters: templates are for {NAME_CHARS_MAX} at most"
             )
-        groups = yield from self._groups(name)
+        groups = self._groups(name)
         values = {
             "name.full": name,
             "name.prefix": query.name,
             "name.suffix": name.removeprefix(query.name),
             "agent.segment": segment,
         }
-        filled: dict[str, str] = {}
-        for text, parts in self._texts.items():
-            filled[text] = "".join([_value(part, values, groups) for part in parts])
-            yield
+        filled = {
+            text: "".join(_value(part, values, groups) for part in parts)
+            for text, parts in self._texts.items()
+        }
         service = _rewritten(query.service, lambda _path, text: filled[text])
         if query.template.remove_empty_tags:
             service = replace(service, tags=[tag for tag in service.tags or () if tag])
         return replace(query, service=service)
 
-    def _groups(self, name: str) -> Steps[list[str]]:
+    def _groups(self, name: str) -> list[str]:
         """Returns the values of `match(N)`."""
-        if self._regexp is None:
+        if not (source := self._query.template.regexp):
             return []
-        try:
-            return (yield from self._regexp.groups(name, Effort(EFFORT_MAX))) or []
-        except TooCostlyError:
+        regexp = compile_regexp(source, captures=True)  # not kept here, to bound the memory
+        if regexp.cost(name) > SEARCH_COST_MAX:
             raise UnsupportedTemplate(
                 f"Template.Regexp of the prepared query '{self._query.name}' takes too long for a name"
                 f" of {len(name)} characters: write a simpler expression"
-            ) from None
-
-
-def _is_ours(error: RegexpError) -> bool:
-    """Returns True if Go would accept the expression: it exceeds only our size limit, or names scripts."""
-    text = str(error)
-    return "expression too large" in text or "`\\p{" in text or "`\\P{" in text
+            )
+        return regexp.groups(name) or []
 
 
 def _value(part: _Part, values: dict[str, str], groups: list[str]) -> str:

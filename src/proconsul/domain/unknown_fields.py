@@ -33,10 +33,9 @@ from typing import (
 import msgpack
 import msgspec
 
-from proconsul.domain.base import GoStruct, decode, encode, non_optional
-from proconsul.domain.decode_steps import RECORD_PIECE_BYTES, decode_record
+from proconsul.domain.base import GoStruct, encode, non_optional
+from proconsul.domain.decoding import decode_large
 from proconsul.domain.fields import declared_fields
-from proconsul.util.steps import Steps
 from proconsul.wire.msgpack import pack, unpack_large, unpack_text
 
 T = TypeVar("T")
@@ -46,7 +45,7 @@ Unknown: TypeAlias = dict[bytes, Any]
 
 def decode_whole(data: bytes | memoryview, type_: type[T]) -> tuple[T, Unknown]:
     """Decodes one struct. Returns it and the fields that it lacks. Raises `WireError`."""
-    value = decode(data, type_)
+    value = decode_large(data, type_)
     strict = _strict_decoder(cast("Any", type_))
     try:
         try:
@@ -56,14 +55,6 @@ def decode_whole(data: bytes | memoryview, type_: type[T]) -> tuple[T, Unknown]:
     except (msgspec.ValidationError, ValueError):
         return value, _missing(unpack_large(data), type_) or {}
     return value, {}
-
-
-def decode_whole_record(data: bytes | memoryview, type_: type[T]) -> Steps[tuple[T, Unknown]]:
-    """Does the same as `decode_whole` for a snapshot's record. A step may be long, but no call into C is."""
-    if len(data) <= RECORD_PIECE_BYTES:
-        return decode_whole(bytes(data), type_)
-    value = yield from decode_record(data, type_)
-    return value, _missing(unpack_large(data), type_) or {}
 
 
 def _readable(data: bytes | memoryview) -> bytes:

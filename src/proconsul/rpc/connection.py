@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from typing import Generic, TypeVar
 
-from proconsul.domain.decode_steps import AT_ONCE_BYTES_MAX
+from proconsul.domain.decoding import BATCH_BYTES
 from proconsul.net.buffer import StreamError, join_chunks
 from proconsul.net.stream import PushStream
 from proconsul.rpc.errors import TransportError
@@ -63,7 +63,7 @@ class RpcClientStream(Generic[S]):
                 data = await self.stream.read()
                 if not data:
                     raise StreamError("EOF")
-                if (uncounted := uncounted + len(data)) > AT_ONCE_BYTES_MAX:
+                if (uncounted := uncounted + len(data)) > BATCH_BYTES:
                     charge_answer(method, uncounted)
                     uncounted = 0
                 decoder.feed(data)

@@ -7,45 +7,47 @@ Small messages are not counted. They need less memory than their streams, which 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from typing import Any, TypeVar, cast
 
 import msgspec
 
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.acl.authorizers import require_for_large_request
+from proconsul.domain.acl.authorizers import (
+    UNPRIVILEGED_BYTES_MAX,
+    UNPRIVILEGED_VALUES_MAX,
+    require_for_large_request,
+)
 from proconsul.domain.base import decode, encode
-from proconsul.domain.decode_steps import (
-    AT_ONCE_BYTES_MAX,
-    PIECE_BYTES,
-    decode_answer,
-    decode_steps,
-    is_plain,
+from proconsul.domain.config_entries.messages import ConfigEntryRequest, count_request_values
+from proconsul.domain.decoding import (
+    BATCH_BYTES,
+    decode_large,
     token_in,
-    token_in_steps,
 )
 from proconsul.domain.loose_fields import check_loose_fields
-from proconsul.rpc.methods import METHODS
+from proconsul.rpc.methods import ACL_POLICY_RESOLVE, ACL_ROLE_RESOLVE, METHODS
 from proconsul.rpc.table import REQUEST_BYTES_MAX, Method, ResponseT
 from proconsul.runtime.budget import REQUESTS_BYTES_MAX, Account, ByteBudget, charge
 from proconsul.runtime.clients import caller, client, set_if_changed
-from proconsul.runtime.scheduler import FairSemaphore, run_steps
-from proconsul.util.steps import Steps, Tally, run_to_completion
+from proconsul.runtime.workers import compute
+from proconsul.util.nesting import VALUE_BYTES
+from proconsul.wire.msgpack_depth import count_values, is_shallow
 
 T = TypeVar("T")
 
-SMALL_READ_BYTES = 512
-"""Reads may wait for minutes, so they are counted from this size on, and writes from `PIECE_BYTES` on."""
+SMALL_READ_BYTES, SMALL_WRITE_BYTES = 512, 2048
+"""Larger requests are counted. Reads have a lower threshold, because they may wait for minutes."""
 FREE_BYTES = 16 * 1024
 """How much of a decoded request is not counted."""
-QUEUED_BYTES_MIN = 16 * 1024
-"""Larger requests wait for a slot before they are decoded, because bytes need less memory than objects."""
-DECODED_MAX, DECODED_OF_CLIENT_MAX = 32, 2
-"""The number of these slots, and of those for one client."""
+INLINE_BYTES_MAX, INLINE_VALUES_MAX = 16 * 1024, 4096
+"""Requests with more bytes are prescanned on a thread, and those with more values are decoded there."""
+INLINE_RESPONSE_BYTES_MAX = 256 * 1024
+"""Larger responses are decoded on a thread."""
 ANSWER_EXPANSION = 3
 """About how many bytes of objects one byte of an answer becomes."""
 UNIDENTIFIED_BYTES_MAX = 256 << 20
-"""The limit for requests above `REQUEST_BYTES_MAX` whose token has not been checked yet."""
+"""The limit for requests above `UNPRIVILEGED_BYTES_MAX` whose token has not been checked yet."""
 WAITING_BYTES_MAX = 128 << 20
 """The limit for large blocking queries that wait for as long as they have asked. A query counts at about
 twice its encoded size, and one address may use half of the limit. The queries of one connection therefore
@@ -77,7 +79,6 @@ class Admission:
             ByteBudget[Hashable](WAITING_BYTES_MAX),
         )
         self._unidentified = ByteBudget[Hashable](UNIDENTIFIED_BYTES_MAX)
-        self._decoding = FairSemaphore(DECODED_MAX, of_client=DECODED_OF_CLIENT_MAX)
 
     async def answered(
         self, method: Method, body: bytes, host: str, answer: Callable[[Any, bytes], Awaitable[T]]
@@ -88,10 +89,11 @@ class Admission:
         this size, and `WireError` if the request is malformed or would be unreadable in the log.
         """
         with Account(self._memory) as account:
-            if _is_counted(method, body) or not is_plain(body):
-                request = await self._decoded(method, body, host, account)
-            else:  # A short, plain body is decoded at once. The tasks of streams are paced already.
-                request = run_to_completion(_checked(body, method, None))
+            small_bytes = SMALL_READ_BYTES if method.is_read else SMALL_WRITE_BYTES
+            if len(body) <= small_bytes and is_shallow(body):
+                request = _decode_request(method, body)
+            else:
+                request = await self._decode_large(method, body, host, account)
             self._identify(host, getattr(request, "token", ""))
             if not account.size or not getattr(request, "min_query_index", 0):
                 return await answer(request, body)
@@ -100,45 +102,44 @@ class Admission:
                     body = encode(limited)
                 return await answer(limited, body)
 
-    async def _token_in(self, body: bytes) -> str:
-        if len(body) <= REQUEST_BYTES_MAX:
-            return token_in(body)
-        with Account(self._unidentified) as account:
-            account.grow_to(len(body), client.get())
-            token = await run_steps(token_in_steps(body))
-            require_for_large_request(await self._resolve_authorizer(token))
-        return token
-
     def _identify(self, host: str, token: str) -> None:
         """Sets the current `client`. Unknown tokens count as none, or each would get a share of its own."""
         if self._acls and token and self._cached_authorizer(token) is None:
             token = ""
         set_if_changed(client, caller(host, token, acls=self._acls))
 
-    async def _decoded(self, method: Method, body: bytes, host: str, account: Account) -> Any:
+    async def _decode_large(self, method: Method, body: bytes, host: str, account: Account) -> Any:
         client.set((host,))
-        if _is_counted(method, body):
-            if self._acls:
-                self._identify(host, await self._token_in(body))
-            tally = Tally()
-            tally.size = 2 * len(body) - FREE_BYTES  # the body, and its texts once more
-            account.grow_to(tally.size, client.get())
-            steps = account.charged(_checked(body, method, tally), tally, client.get())
-        else:
-            steps = _checked(body, method, None)
-        if is_plain(body):
-            return run_to_completion(steps)
-        async with self._decoding.slot() if len(body) > QUEUED_BYTES_MIN else nullcontext():
-            return await run_steps(steps)
+        token = await self._check_token(method, body) if self._acls else ""
+        self._identify(host, token)
+        size = 2 * len(body) - FREE_BYTES  # the body, and its strings once more
+        account.grow_to(size, client.get())
+        count = count_request_values if method.request is ConfigEntryRequest else count_values
+        values = count(body) if len(body) <= INLINE_BYTES_MAX else await compute(count, body)
+        if self._acls and values > UNPRIVILEGED_VALUES_MAX:
+            require_for_large_request(await self._resolve_authorizer(token))
+        account.grow_to(size + values * VALUE_BYTES, client.get())
+        if values <= INLINE_VALUES_MAX:
+            return _decode_request(method, body)
+        return await compute(_decode_request, method, body)
+
+    async def _check_token(self, method: Method, body: bytes) -> str:
+        """Returns the request's token. Raises `DomainError` if it may not send this many bytes."""
+        if len(body) <= UNPRIVILEGED_BYTES_MAX:
+            return token_in(body)
+        with Account(self._unidentified) as account:
+            account.grow_to(len(body), client.get())
+            is_huge = len(body) > REQUEST_BYTES_MAX
+            token = await compute(token_in, body) if is_huge else token_in(body)
+            authorizer = await self._resolve_authorizer(token)
+        # A token needs no permission to resolve its own links, and it may have thousands.
+        if is_huge or not token or method not in (ACL_POLICY_RESOLVE, ACL_ROLE_RESOLVE):
+            require_for_large_request(authorizer)
+        return token
 
 
-def _is_counted(method: Method, body: bytes) -> bool:
-    """Returns True if the memory of a request may count towards the quota of its client."""
-    return len(body) > (SMALL_READ_BYTES if method.is_read else PIECE_BYTES)
-
-
-def _checked(body: bytes, method: Method, tally: Tally | None) -> Steps[Any]:
-    request = yield from decode_steps(body, cast("type[Any]", method.request), tally)
+def _decode_request(method: Method, body: bytes) -> Any:
+    request = decode(body, cast("type[Any]", method.request))
     if not method.is_read:
         check_loose_fields(request)
     return request
@@ -172,13 +173,9 @@ async def decoded_answer(method: Method[Any, ResponseT], answer: bytes) -> Respo
 
     The answer to a write is never refused, because the write has happened.
     """
-    if len(answer) <= PIECE_BYTES:
-        return decode(answer, cast("type[ResponseT]", method.response))
-    if not method.is_read:
-        return await run_steps(
-            decode_answer(answer, cast("type[ResponseT]", method.response)), internal=True
-        )
-    decoded = await run_steps(decode_answer(answer, cast("type[ResponseT]", method.response)))
-    if len(answer) > AT_ONCE_BYTES_MAX:
+    type_ = cast("type[ResponseT]", method.response)
+    is_short = len(answer) <= INLINE_RESPONSE_BYTES_MAX
+    decoded = decode(answer, type_) if is_short else await compute(decode_large, answer, type_)
+    if method.is_read and len(answer) > BATCH_BYTES:
         charge(ANSWER_EXPANSION * len(answer))
     return decoded

@@ -8,12 +8,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Hashable, Iterator
-from contextlib import closing
 from contextvars import ContextVar
 from typing import Any, Generic, TypeVar
 
 from proconsul.runtime.clients import BUSY, BusyError, client
-from proconsul.util.steps import Steps, Tally
 
 T = TypeVar("T")
 K = TypeVar("K")
@@ -134,19 +132,6 @@ class Account:
         if not self._budget.try_add(self._owner, more, is_moderate=is_moderate, held=self.size):
             raise BusyError(BUSY)
         self.size = size
-
-    def charged(self, steps: Steps[T], tally: Tally, owner: Hashable) -> Steps[T]:
-        """Runs `steps`, and grows to the size of `tally` after each of them. Raises `BusyError`."""
-        with closing(steps):
-            while True:
-                try:
-                    next(steps)
-                except StopIteration as done:
-                    self.grow_to(tally.size, owner)
-                    result: T = done.value
-                    return result
-                self.grow_to(tally.size, owner)
-                yield
 
 
 _current: ContextVar[Account | None] = ContextVar("account", default=None)

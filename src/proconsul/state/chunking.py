@@ -9,9 +9,8 @@ from __future__ import annotations
 from msgspec import Raw
 
 from proconsul.domain.base import NIL, GoStruct, bytes_of, encode, raw_bytes
-from proconsul.domain.decode_steps import decode_record
+from proconsul.domain.decoding import decode_large
 from proconsul.state.errors import FsmError
-from proconsul.util.steps import run_to_completion
 from proconsul.wire.varint import read_varint
 
 _CHUNKS_MAX = 4096
@@ -75,7 +74,7 @@ class Chunker:
 
     def load(self, body: memoryview) -> None:
         """Take over what `dump`, or Consul, wrote."""
-        state = run_to_completion(decode_record(body, ChunkState))
+        state = decode_large(body, ChunkState)
         self._ops.clear()
         for op, chunks in (state.chunk_map or {}).items():
             if len(chunks) > _CHUNKS_MAX:

@@ -13,10 +13,10 @@ from msgspec.structs import replace
 
 from proconsul.domain.base import decode
 from proconsul.domain.config_entries import kinds as c
-from proconsul.domain.config_entries.messages import open_record, open_request, snapshot_record
-from proconsul.domain.decode_steps import decode_record
+from proconsul.domain.config_entries.messages import open_request, snapshot_record
+from proconsul.domain.decoding import decode_large
 from proconsul.domain.messages import MessageType
-from proconsul.domain.unknown_fields import Unknown, decode_whole, decode_whole_record, encode_whole
+from proconsul.domain.unknown_fields import Unknown, decode_whole, encode_whole
 from proconsul.state import config_graph, gateways
 from proconsul.state.errors import StateError
 from proconsul.state.keys import require_key
@@ -25,7 +25,6 @@ from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import run_to_completion
 from proconsul.wire import msgpack
 
 T = TypeVar("T")
@@ -113,12 +112,12 @@ def restore(tx: Transaction, body: memoryview) -> None:
 
     Entries of kinds that only later versions have are kept for the next snapshot, but nobody can read them.
     """
-    kind, struct = run_to_completion(open_record(body))
+    _, kind, struct = open_request(body)
     if kind not in c.ENTRY_TYPES:
-        key = entry_key(kind, run_to_completion(decode_record(struct, c.AnyConfigEntry)).name)
+        key = entry_key(kind, decode_large(struct, c.AnyConfigEntry).name)
         tx.put(tx.t.unknown, (_RECORD, key), msgpack.unpack_large(struct))
         return
-    entry, unknown = run_to_completion(decode_whole_record(struct, c.ENTRY_TYPES[kind]))
+    entry, unknown = decode_whole(struct, c.ENTRY_TYPES[kind])
     gateways.entry_written(tx, None, entry, entry.modify_index)
     _insert(tx, entry, unknown)
 

@@ -25,7 +25,6 @@ from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps, run_to_completion
 
 T = TypeVar("T")
 
@@ -69,7 +68,7 @@ def _check(tables: Tables, query: PreparedQuery) -> None:
         raise StateError(f'invalid session "{query.session}"')
     if query.is_template:
         try:
-            run_to_completion(compile_template(query))
+            compile_template(query)
         except TemplateError as error:
             raise StateError(f"failed compiling template: {error}") from error
         except UnsupportedTemplate:
@@ -87,11 +86,11 @@ class _Kept:
         """The size of the query for the limits; 0 until it is first needed."""
         self._template: CompiledTemplate | DomainError | None = None
 
-    def template(self) -> Steps[CompiledTemplate]:
+    def template(self) -> CompiledTemplate:
         """Returns the compiled template of a query that is one. Raises `DomainError`."""
         if self._template is None:
             try:
-                self._template = yield from compile_template(self.query)
+                self._template = compile_template(self.query)
             except DomainError as error:
                 self._template = error
         if isinstance(self._template, DomainError):
@@ -135,7 +134,7 @@ class PreparedQueries:
         watch = Watch(self._watches, (QUERIES.index,))
         return QueryResult(max(self._tables().max_index(QUERIES.index), 1), value, watch)
 
-    def resolve(self, id_or_name: str, segment: str = "") -> Steps[PreparedQuery | None]:
+    def resolve(self, id_or_name: str, segment: str = "") -> PreparedQuery | None:
         """Returns the query with this ID or name. Otherwise, renders the template with the longest prefix.
 
         Raises `QueryError`, and `DomainError` if the template cannot be rendered.
@@ -156,8 +155,8 @@ class PreparedQueries:
             )
         if found is None or not found.query.is_template:
             return None if found is None else found.query
-        template = yield from found.template()
-        return (yield from template.render(id_or_name, segment))
+        template = found.template()
+        return template.render(id_or_name, segment)
 
     def unnamed_bytes(self, *, without: str) -> Counter[str]:
         """Returns the bytes of the queries that need no permissions, by session. `without` is an ID to

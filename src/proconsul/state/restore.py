@@ -19,7 +19,7 @@ from proconsul.domain.catalog import RegisterRequest
 from proconsul.domain.config_entries.messages import open_request
 from proconsul.domain.connect import CAConfiguration, CAConsulProviderState, CARoot
 from proconsul.domain.coordinate import NodeCoordinate
-from proconsul.domain.decode_steps import AT_ONCE_BYTES_MAX, decode_record
+from proconsul.domain.decoding import BATCH_BYTES, decode_large
 from proconsul.domain.federation import FederationStateRequest
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType
@@ -44,7 +44,6 @@ from proconsul.state.tables import (
 from proconsul.state.transaction import Transaction
 from proconsul.util.errors import WireError
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import run_to_completion
 from proconsul.wire.msgpack_depth import cut_deep_values
 
 _BATCH_RECORDS = 1024
@@ -67,7 +66,7 @@ def load(chunks: Iterable[bytes]) -> tuple[Tables, Chunker]:
 
 def _load(batches: Iterator[list[bytes]]) -> tuple[Tables, Chunker]:
     tables, chunker = Tables(), Chunker()
-    index = run_to_completion(decode_record(next(batches)[0], Header)).last_index
+    index = decode_large(next(batches)[0], Header).last_index
     for records in batches:
         tx = Transaction(tables, index, preserve=True)
         _keys(tx, [record for record in records if record[0] == MessageType.KVS])
@@ -143,11 +142,11 @@ def _keys(tx: Transaction, records: list[bytes]) -> None:
     rows: dict[str, DirEntry] = {}
     for record in records:
         try:
-            row = _decode_entry(record[1:]) if len(record) <= AT_ONCE_BYTES_MAX else None
+            row = _decode_entry(record[1:]) if len(record) <= BATCH_BYTES else None
         except (msgspec.MsgspecError, UnicodeDecodeError):
             row = None
         if row is None:
-            row = run_to_completion(decode_record(memoryview(record)[1:], DirEntry))
+            row = decode_large(memoryview(record)[1:], DirEntry)
         rows[row.key] = row
     if rows:
         tx.raise_to(KVS, max(row.modify_index for row in rows.values()))
@@ -164,12 +163,12 @@ def _restore(tx: Transaction, chunker: Chunker, number: int, body: memoryview) -
         raise FsmError(f"Unrecognized msg type {number}") from None
     if type_ in _ROWS:
         row_type, insert = _ROWS[type_]
-        insert(tx, run_to_completion(decode_record(body, row_type)))
+        insert(tx, decode_large(body, row_type))
     elif type_ is MessageType.REGISTER:
-        request = run_to_completion(decode_record(body, RegisterRequest))
+        request = decode_large(body, RegisterRequest)
         nodes.ensure_registration(tx, request)
     elif type_ is MessageType.COORDINATE_BATCH_UPDATE:
-        rows = run_to_completion(decode_record(body, list[NodeCoordinate]))
+        rows = decode_large(body, list[NodeCoordinate])
         for row in rows:
             coordinates.insert(tx, row)
         tx.raise_to(COORDINATES, tx.index)

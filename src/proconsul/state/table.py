@@ -30,13 +30,12 @@ from proconsul.domain.acl.types import (
 from proconsul.domain.intention import Intention
 from proconsul.domain.messages import MessageType
 from proconsul.domain.prepared_query import PreparedQuery
-from proconsul.domain.unknown_fields import Unknown, decode_whole_record, encode_whole
+from proconsul.domain.unknown_fields import Unknown, decode_whole, encode_whole
 from proconsul.state.keys import uuid_key
 from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction
 from proconsul.util.errors import WireError
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import run_to_completion
 
 Row = TypeVar(
     "Row", ACLToken, ACLPolicy, ACLRole, ACLBindingRule, ACLAuthMethod, Intention, PreparedQuery
@@ -104,7 +103,7 @@ class Table(Struct, Generic[Row], frozen=True):
 
     def restore(self, tx: Transaction, body: memoryview) -> None:
         """Insert the row of a snapshot's record. Raises `WireError`."""
-        self.insert(tx, *run_to_completion(decode_whole_record(body, self.type)))
+        self.insert(tx, *decode_whole(body, self.type))
 
 
 TOKENS = Table(

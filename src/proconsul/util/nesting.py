@@ -4,11 +4,17 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+MAP_VALUES_MIN = 16
+"""A map counts as at least this many values, because an empty one may become a struct with all its fields."""
+VALUES_MAX = 1 << 19
+"""The limit for the values of one request. It bounds the amplification from bytes to objects."""
+VALUE_BYTES = 100
+"""About how much memory a decoded value needs, without its characters."""
 _CONTAINERS = (dict, list)
 
 
 class Nesting(NamedTuple):
-    """The levels of lists and maps in a value, and their items at all levels together."""
+    """The levels of lists and maps in a value, and their items as `VALUES_MAX` counts them."""
 
     levels: int
     items: int
@@ -21,5 +27,8 @@ def nesting_of(value: object) -> Nesting:
         level = []
         for container in filter(None, containers):
             level += container.values() if isinstance(container, dict) else container
+        items += sum(
+            max(MAP_VALUES_MIN - len(row), 0) for row in containers if isinstance(row, dict)
+        )
         levels, items = levels + 1, items + len(level)
     return Nesting(levels, items)

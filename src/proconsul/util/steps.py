@@ -11,8 +11,6 @@ from collections.abc import Callable, Generator, Iterable
 from itertools import islice
 from typing import TypeAlias, TypeVar
 
-from proconsul.util.errors import ProconsulError
-
 T = TypeVar("T")
 R = TypeVar("R")
 
@@ -22,43 +20,6 @@ ROWS_PER_STEP = 64
 """For rows that cost a few microseconds each."""
 UNITS_PER_STEP = 4000
 """The `Effort` of one step, a fraction of a millisecond."""
-
-
-class TooCostlyError(ProconsulError):
-    """A computation was stopped, because it would cost more than allowed."""
-
-
-class Effort:
-    """Counts the cost of a computation, and stops it when that is too high.
-
-    One unit is the time to compare two values, about 50 ns. Unlike measuring the time, counting gives the
-    same result on every machine.
-    """
-
-    __slots__ = ("_left", "_pause_at")
-
-    def __init__(self, units: int) -> None:
-        self._left = units
-        self._pause_at = units - UNITS_PER_STEP
-
-    def spend(self, units: int) -> bool:
-        """Counts `units`. Returns True if the computation should `yield` now. Raises `TooCostlyError`."""
-        self._left -= units
-        if self._left > self._pause_at:
-            return False
-        if self._left < 0:
-            raise TooCostlyError("the computation takes too long")
-        self._pause_at = self._left - UNITS_PER_STEP
-        return True
-
-
-class Tally:
-    """Counts the bytes that a computation has made so far, so that they can be limited between its steps."""
-
-    __slots__ = ("size",)
-
-    def __init__(self) -> None:
-        self.size = 0
 
 
 def run_to_completion(steps: Steps[T]) -> T:

@@ -32,6 +32,7 @@ FIXED_TEXTS = range(0xA0, 0xC0)
 """The first bytes of strings that contain their length, which is 0 to 31."""
 LENGTH_BYTES = {0xD9: 1, 0xC4: 1, 0xDA: 2, 0xC5: 2, 0xDB: 4, 0xC6: 4}
 """How many bytes of length follow the first byte of all other strings (str and bin)."""
+_SKIPPED_BYTES = 64 * 1024
 _FIRST_BUFFER_BYTES = 512
 """The buffer grows as needed. Allocating the default of 256 KB costs more than encoding a small value."""
 
@@ -52,15 +53,15 @@ def packer() -> Callable[[object], bytes]:
     return encode
 
 
-def unpack(data: bytes | memoryview, *, items_max: int = _ITEMS_MAX) -> Any:
+def unpack(data: bytes | memoryview, *, items_max: int = _ITEMS_MAX, **hooks: Any) -> Any:
     """Decodes a single value that fills `data`. Strings and keys are `bytes`.
 
     Raises `WireError` if it is malformed, has trailing bytes, or announces a container with more than
     `items_max` items.
     """
-    if items_max > _ITEMS_TRUSTED and _end_of_first(data) != len(data):
+    if items_max > _ITEMS_TRUSTED and size_of_first(data) != len(data):
         raise WireError("malformed msgpack: trailing bytes")
-    return _unpack_whole(data, items_max)
+    return _unpack_whole(data, items_max, **hooks)
 
 
 def unpack_large(data: bytes | memoryview) -> Any:
@@ -69,7 +70,7 @@ def unpack_large(data: bytes | memoryview) -> Any:
     Short maps may also have numbers or nil as keys. Entries with other keys are left out, because a sender
     could choose keys whose hashes collide.
     """
-    if _end_of_first(data) != len(data):
+    if size_of_first(data) != len(data):
         raise WireError("malformed msgpack: trailing bytes")
     # The interpreter can switch threads in the hooks, because they are Python.
     return _unpack_whole(
@@ -91,46 +92,45 @@ def unpack_text(data: bytes | memoryview) -> Any:
 
     There is no limit for items, except that they must all be there.
     """
-    if _end_of_first(data) != len(data):
+    if size_of_first(data) != len(data):
         raise WireError("malformed msgpack: trailing bytes")
     return _unpack_whole(data, len(data), raw=False)
 
 
 def unpack_first(data: bytes, *, items_max: int = _ITEMS_MAX) -> tuple[Any, int]:
     """Decodes the first value in `data`. Returns it and the offset after it."""
-    end = _end_of_first(data)
+    end = size_of_first(data)
     return _unpack_whole(memoryview(data)[:end], items_max), end
 
 
 def unpack_small(data: bytes, items_max: int) -> Any:
     """Does the same as `unpack` for a message of gossip or Raft, which has few lists and maps."""
-    if items_max > _ITEMS_TRUSTED and _end_of_first(data) != len(data):
+    if items_max > _ITEMS_TRUSTED and size_of_first(data) != len(data):
         raise WireError("malformed msgpack: trailing bytes")
     hooks = ItemCounter(items_max).hooks() if len(data) > _HARMLESS_BYTES else _NO_EXTENSIONS
     return _unpack_whole(data, items_max, **hooks)
 
 
 def size_of_first(data: bytes | memoryview) -> int:
-    """Returns how many bytes the first value in `data` has. Raises `WireError`."""
-    return _end_of_first(data)
-
-
-def _end_of_first(data: bytes | memoryview) -> int:
-    """Returns the offset after the first value.
+    """Returns how many bytes the first value has, and lets other threads run. Raises `WireError`.
 
     The extension allocates lists as long as announced (at most 10,000 items since version 1.2), at each of
     1,024 levels, before it reads an item. Skipping the value first allocates nothing, and shows that all of
     it is there.
     """
-    unpacker = msgpack.Unpacker(max_buffer_size=max(len(data), 1))
-    unpacker.feed(data)
-    try:
-        unpacker.skip()
-    except msgpack.OutOfData:
-        raise WireError("malformed msgpack: truncated") from None
-    except (ValueError, TypeError, OverflowError, RecursionError) as error:
-        raise WireError(f"malformed msgpack: {reason_of(error)}") from error
-    return int(unpacker.tell())
+    unpacker = msgpack.Unpacker(
+        read_size=_FIRST_BUFFER_BYTES, max_buffer_size=len(data) + _FIRST_BUFFER_BYTES
+    )
+    for start in range(0, len(data), _SKIPPED_BYTES):
+        unpacker.feed(data[start : start + _SKIPPED_BYTES])
+        try:
+            unpacker.skip()
+        except msgpack.OutOfData:
+            continue
+        except (ValueError, TypeError, OverflowError, RecursionError) as error:
+            raise WireError(f"malformed msgpack: {reason_of(error)}") from error
+        return int(unpacker.tell())
+    raise WireError("malformed msgpack: truncated")
 
 
 def _unpack_whole(

@@ -1,4 +1,4 @@
-"""Cuts off absurdly deep lists and maps in data that a Consul leader has committed.
+"""Limits the nesting of msgpack: the prescan of requests, and the cut of data that Consul has committed.
 
 Consul accepts free-form settings of any depth, and a follower must apply whatever is committed. Python's
 decoders and encoders fail at about 1,000 levels. Our own leaders accept only a few dozen.
@@ -9,15 +9,38 @@ from __future__ import annotations
 import msgpack
 
 from proconsul.util.errors import WireError
+from proconsul.util.nesting import MAP_VALUES_MIN, VALUES_MAX
+from proconsul.wire.msgpack import unpack
 
+REQUEST_LEVELS_MAX = 48
+"""This allows the levels that JSON may have, and those of the request around them."""
 LEVELS_MAX = 200
 _UNPACKER_LEVELS = 1024
 """At this depth, the C extension raises `StackError`."""
-_PADDING = b"\x91" * (_UNPACKER_LEVELS - LEVELS_MAX - 1) + b"\xdd\x7f\xff\xff\xff"
-"""These nested lists use up all levels of the unpacker except `LEVELS_MAX`."""
 _LISTS = bytes((*range(0x90, 0xA0), 0xDC, 0xDD))
 _CONTAINERS = _LISTS + bytes((*range(0x80, 0x90), 0xDE, 0xDF))
 _REPLACEMENT = msgpack.packb("(nested too deeply)")
+
+
+def count_values(request: bytes) -> int:
+    """Returns the number of values that decoding would create, without keeping them.
+
+    Raises `WireError` beyond `VALUES_MAX` or `REQUEST_LEVELS_MAX`, and for keys that are not strings, whose
+    hashes a sender could make collide.
+    """
+    values = 0
+
+    def count(items: list[object], at_least: int = 0) -> None:
+        nonlocal values
+        values += max(len(items), at_least)
+        if values > VALUES_MAX:
+            raise WireError(f"the request expands to more than {VALUES_MAX} values")
+
+    if _is_too_deep(request, REQUEST_LEVELS_MAX):
+        raise WireError("value nested too deeply")
+    hooks = {"list_hook": count, "object_pairs_hook": lambda pairs: count(pairs, MAP_VALUES_MIN)}
+    unpack(request, items_max=VALUES_MAX, ext_hook=lambda *_: None, timestamp=1, **hooks)
+    return values
 
 
 def cut_deep_values(data: bytes) -> bytes:
@@ -25,7 +48,7 @@ def cut_deep_values(data: bytes) -> bytes:
 
     Raises `WireError` if the data are both too deep and malformed.
     """
-    if len(data) - len(data.translate(None, _CONTAINERS)) <= LEVELS_MAX or not _is_too_deep(data):
+    if not _is_too_deep(data, LEVELS_MAX):
         return data
     try:
         return _cut(data)
@@ -33,9 +56,18 @@ def cut_deep_values(data: bytes) -> bytes:
         raise WireError(f"malformed msgpack: {error}") from error
 
 
-def _is_too_deep(data: bytes) -> bool:
-    unpacker = msgpack.Unpacker(max_buffer_size=len(_PADDING) + len(data))
-    unpacker.feed(_PADDING + data)
+def is_shallow(data: bytes, levels: int = REQUEST_LEVELS_MAX) -> bool:
+    """Returns True if at most `levels` bytes look like the start of a list or map."""
+    return len(data) - len(data.translate(None, _CONTAINERS)) <= levels
+
+
+def _is_too_deep(data: bytes, levels: int) -> bool:
+    if is_shallow(data, levels):
+        return False
+    # These nested lists use up all other levels of the unpacker.
+    padding = b"\x91" * (_UNPACKER_LEVELS - levels - 1) + b"\xdd\x7f\xff\xff\xff"
+    unpacker = msgpack.Unpacker(max_buffer_size=len(padding) + len(data))
+    unpacker.feed(padding + data)
     try:
         unpacker.skip()
     except (msgpack.OutOfData, ValueError) as error:

@@ -22,7 +22,6 @@ from proconsul.domain.errors import DomainError
 from proconsul.gossip.core.serf import UserEvent as GossipEvent
 from proconsul.testing.waiting import until
 from proconsul.util.errors import WireError
-from proconsul.util.steps import run_to_completion
 
 ID = "b54fe110-7af5-cafc-d1fb-afc8ba432b1c"
 # Go's layout: fields by name, without empty ones; long text as str8, the payload as binary.
@@ -136,5 +135,5 @@ def test_an_event_without_a_proper_id_is_malformed(wrong: str) -> None:
 )
 def test_what_must_not_be_fired(wrong: UserEvent, text: str) -> None:
     with pytest.raises(DomainError) as caught:
-        run_to_completion(check_event(wrong))
+        check_event(wrong)
     assert str(caught.value).startswith(text)

@@ -38,7 +38,7 @@ NUMBERS = [
         8 * MIB + 64 * KIB,
     ),
     ("has 60 s to arrive", "rpc.server_session:MESSAGE_S", 60),
-    ("lists have at most 8,192 items", "domain.decode_steps:ITEMS_MAX", 8192),
+    ("lists have at most 8,192 items", "domain.decoding:ITEMS_MAX", 8192),
     ("take at most 256 MiB", "net.stream:UNFINISHED_BYTES_MAX", 256 * MIB),
     (
         "10,000 new members in a burst",
@@ -79,10 +79,10 @@ NUMBERS = [
     ("parentheses 32 deep", "domain.filters.grammar:DEPTH_MAX", 32),
     (
         "regular expressions of 4,096 characters",
-        "domain.regexps.regexps:EXPRESSION_CHARS_MAX",
+        "domain.regexp:EXPRESSION_CHARS_MAX",
         4096,
     ),
-    ("compile to 2,000 steps", "domain.regexps.regexps:PROGRAM_MAX", 2000),
+    ("compile to 2,000 steps", "domain.regexp:PROGRAM_MAX", 2000),
     ("more than 4,096 nodes", "domain.discovery_chain.compile:NODES_MAX", 4096),
     ("more than 100,000 splits", "domain.discovery_chain.compile:MERGED_SPLITS_MAX", 100_000),
     ("more than 10,000 splits", "domain.discovery_chain.compile:SPLITS_MAX", 10_000),

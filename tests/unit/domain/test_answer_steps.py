@@ -9,10 +9,9 @@ import pytest
 from proconsul.domain import catalog as c
 from proconsul.domain import kv
 from proconsul.domain.base import decode, encode
-from proconsul.domain.decode_steps import decode_answer
+from proconsul.domain.decoding import decode_large
 from proconsul.testing.durations import assert_brief
 from proconsul.util.errors import WireError
-from proconsul.util.steps import run_to_completion
 
 ENTRIES = [kv.DirEntry.of(f"{n}\udcff", b"v" * 50, modify_index=n) for n in range(3000)]
 NODE = c.Node(node="n", meta={"a": "b"})
@@ -35,14 +34,12 @@ NODE = c.Node(node="n", meta={"a": "b"})
 )
 def test_an_answer_is_the_same_as_in_one_piece(answer: object) -> None:
     data = encode(answer)
-    assert (
-        run_to_completion(decode_answer(data, type(answer))) == decode(data, type(answer)) == answer
-    )
+    assert decode_large(data, type(answer)) == decode(data, type(answer)) == answer
 
 
 def test_what_a_newer_server_adds_is_passed_over() -> None:
     data = encode({"New": ["x" * 100] * 1000, "Entries": [encode_free(one) for one in ENTRIES[:9]]})
-    assert len(run_to_completion(decode_answer(data, kv.IndexedDirEntries)).entries or ()) == 9
+    assert len(decode_large(data, kv.IndexedDirEntries).entries or ()) == 9
 
 
 def encode_free(entry: kv.DirEntry) -> dict[str, object]:
@@ -51,20 +48,20 @@ def encode_free(entry: kv.DirEntry) -> dict[str, object]:
 
 def test_a_long_answer_takes_many_steps() -> None:
     data = encode(kv.IndexedKeyList(keys=["k" * 50] * 20_000))
-    assert sum(1 for _ in decode_answer(data, kv.IndexedKeyList)) > 20
+    assert sum(1 for _ in decode_large(data, kv.IndexedKeyList)) > 20
 
 
 @pytest.mark.parametrize("cut", [1, 1000, 70_000])
 def test_a_truncated_answer_is_refused(cut: int) -> None:
     data = encode(kv.IndexedKeyList(keys=["k" * 50] * 3000))
     with pytest.raises(WireError):
-        run_to_completion(decode_answer(data[:-cut], kv.IndexedKeyList))
+        decode_large(data[:-cut], kv.IndexedKeyList)
 
 
 def test_rows_of_another_type_are_refused() -> None:
     data = encode({"Keys": [5] * 70_000})
     with pytest.raises(WireError):
-        run_to_completion(decode_answer(data, kv.IndexedKeyList))
+        decode_large(data, kv.IndexedKeyList)
 
 
 def test_text_that_is_not_utf_8_costs_little_more_than_other_text() -> None:

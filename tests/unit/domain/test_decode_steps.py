@@ -16,7 +16,7 @@ from proconsul.domain.base import decode, encode, raw_bytes
 from proconsul.domain.config_entries import kinds as ce
 from proconsul.domain.config_entries.kinds import ServiceConfigEntry
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.decode_steps import (
+from proconsul.domain.decoding import (
     ITEMS_MAX,
     PIECE_BYTES,
     decode_steps,
@@ -58,22 +58,20 @@ CHECK = c.HealthCheck(node="n", output="\udcff is no UTF-8", definition=c.Health
 def test_steps_give_the_same(request_: Any) -> None:
     data = encode(request_)
     assert len(data) > PIECE_BYTES
-    found = run_to_completion(decode_steps(data, type(request_)))
+    found = decode_steps(data, type(request_))
     assert encode(found) == encode(decode(data, type(request_))) == data
 
 
 def test_longer_lists_than_any_request_has_are_refused_undecoded() -> None:
     data = encode({"Checks": [{}] * (ITEMS_MAX + 1)})
     with pytest.raises(WireError, match="a list or map of 8193 items, at most 8192"):
-        run_to_completion(decode_steps(data, c.RegisterRequest))
+        decode_steps(data, c.RegisterRequest)
 
 
 def test_free_form_data_has_no_more_lists_than_the_garbage_collector_can_take() -> None:
     settings = {"a": [[[]] * 1000] * 100}
     with pytest.raises(WireError, match="more than 100000 items in all"):
-        run_to_completion(
-            decode_steps(encode({"Service": {"Proxy": {"Config": settings}}}), c.RegisterRequest)
-        )
+        decode_steps(encode({"Service": {"Proxy": {"Config": settings}}}), c.RegisterRequest)
 
 
 @pytest.mark.parametrize("cut", [1, 5000])
@@ -81,7 +79,7 @@ def test_what_is_incomplete_or_has_more_behind_it_is_refused(cut: int) -> None:
     data = encode({"Checks": [{}] * 8000})
     for wrong in (data[:-cut], data + b"\x80" * cut):
         with pytest.raises(WireError):
-            run_to_completion(decode_steps(wrong, c.RegisterRequest))
+            decode_steps(wrong, c.RegisterRequest)
 
 
 HOSTILE = {
@@ -125,7 +123,7 @@ def test_no_step_takes_long(name: str) -> None:
 def test_memory_follows_the_size_of_the_message() -> None:
     data = encode(HOSTILE["structs"])
     tracemalloc.start()
-    _ = run_to_completion(decode_steps(data, c.RegisterRequest))
+    _ = decode_steps(data, c.RegisterRequest)
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
     assert peak < 300 * len(data)
@@ -139,30 +137,30 @@ def test_small_data_is_not_nested_more_deeply_than_large(padding: str) -> None:
             nested = [nested]
         return encode({"Node": padding, "Service": {"Proxy": {"Config": {"a": nested}}}})
 
-    assert run_to_completion(decode_steps(request(48), c.RegisterRequest)).service is not None
+    assert decode_steps(request(48), c.RegisterRequest).service is not None
     for levels in (49, 900):
         with pytest.raises(WireError, match="value nested too deeply"):
-            run_to_completion(decode_steps(request(levels), c.RegisterRequest))
+            decode_steps(request(levels), c.RegisterRequest)
 
 
 def test_a_field_that_is_repeated_without_end_is_refused() -> None:
     data = b"\xdf" + (100_000).to_bytes(4, "big") + b"\xa0\xc0" * 100_000
     with pytest.raises(WireError, match="a struct of 100000 fields"):
-        run_to_completion(decode_steps(data, c.RegisterRequest))
+        decode_steps(data, c.RegisterRequest)
 
 
 def test_the_kind_of_a_config_entry_is_not_decoded_if_it_is_a_huge_list() -> None:
     data = bytes(raw_bytes(encode([[]] * 60_000) + encode({})))
     with pytest.raises(WireError, match="a list or map of 60000 items"):
-        run_to_completion(decode_steps(data, ConfigEntryRequest))
+        decode_steps(data, ConfigEntryRequest)
 
 
 def test_the_output_of_a_check_may_be_longer_than_a_name() -> None:
     text = "x" * 500_000
     request = c.RegisterRequest(check=c.HealthCheck(output=text))
-    assert run_to_completion(decode_steps(encode(request), c.RegisterRequest)) == request
+    assert decode_steps(encode(request), c.RegisterRequest) == request
     with pytest.raises(WireError, match="Node: a text of 500000 bytes, at most 65536"):
-        run_to_completion(decode_steps(encode({"Node": text}), c.RegisterRequest))
+        decode_steps(encode({"Node": text}), c.RegisterRequest)
 
 
 def test_the_token_of_a_request_is_found_without_decoding_the_rest() -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from proconsul.domain import catalog as c
 from proconsul.domain.filters import filter as filter_module
-from proconsul.domain.filters.filter import FilterError, filter_in_steps
+from proconsul.domain.filters.filter import FilterError, compile_filter
 from proconsul.util.steps import run_to_completion
 
 ROWS = [
@@ -40,9 +40,9 @@ ROWS = [
     ],
 )
 def test_chosen_rows(expression: str, chosen: list[int]) -> None:
-    wanted = run_to_completion(filter_in_steps(expression, c.CheckServiceNode))
-    assert run_to_completion(wanted.rows_in_steps(ROWS)) == [ROWS[i] for i in chosen]
-    assert run_to_completion(wanted.values_in_steps(dict(enumerate(ROWS)))) == {
+    wanted = compile_filter(expression, c.CheckServiceNode)
+    assert run_to_completion(wanted.select(ROWS)) == [ROWS[i] for i in chosen]
+    assert run_to_completion(wanted.select_values(dict(enumerate(ROWS)))) == {
         i: ROWS[i] for i in chosen
     }
 
@@ -66,21 +66,21 @@ def test_chosen_rows(expression: str, chosen: list[int]) -> None:
 )  # fmt: skip
 def test_errors(expression: str, problem: str) -> None:
     with pytest.raises(FilterError) as caught:
-        run_to_completion(filter_in_steps(expression, c.Node))
+        compile_filter(expression, c.Node)
     assert str(caught.value) == f"Failed to create boolean expression evaluator: {problem}"
 
 
 def test_selectors_may_be_judged_once_there_are_rows() -> None:
-    wanted = run_to_completion(filter_in_steps("Nope == 1", c.HealthCheck, judged_by_rows=True))
-    assert run_to_completion(wanted.rows_in_steps([])) == []
+    wanted = compile_filter("Nope == 1", c.HealthCheck, lenient=True)
+    assert run_to_completion(wanted.select([])) == []
     with pytest.raises(FilterError, match=r'^Selector "Nope" is not valid$'):
-        run_to_completion(wanted.rows_in_steps([c.HealthCheck()]))
+        run_to_completion(wanted.select([c.HealthCheck()]))
 
 
 def test_expensive_expressions_end(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(filter_module, "EFFORT_MAX", 200_000)
-    wanted = run_to_completion(filter_in_steps("Node matches `(a|b)*a[ab]{400}c`", c.Node))
+    wanted = compile_filter("Node matches `(a|b)*a[ab]{400}c`", c.Node)
     rows = [c.Node(node=f"{n:b}".replace("0", "a").replace("1", "b") * 40) for n in range(9999)]
     remedy = r"takes too long for 9999 rows: ask for fewer rows, or compare with == instead"
     with pytest.raises(FilterError, match=r"^the filter `Node matches .*` " + remedy):
-        run_to_completion(wanted.rows_in_steps(rows))
+        run_to_completion(wanted.select(rows))

@@ -21,9 +21,7 @@ from proconsul.util.steps import run_to_completion
 
 def template(service: ServiceQuery, *, name: str = "geo-", **options: object) -> CompiledTemplate:
     settings = QueryTemplateOptions(**{"type": "name_prefix_match", **options})  # type: ignore[arg-type]
-    return run_to_completion(
-        compile_template(PreparedQuery(name=name, template=settings, service=service))
-    )
+    return compile_template(PreparedQuery(name=name, template=settings, service=service))
 
 
 def rendered(compiled: CompiledTemplate, name: str, segment: str = "") -> PreparedQuery:

@@ -8,13 +8,15 @@ import warnings
 
 import pytest
 
-from proconsul.domain.regexps import engine as regexp_engine
-from proconsul.domain.regexps.regexps import RegexpError, compile_regexp, matching
-from proconsul.util.steps import Effort, TooCostlyError, run_to_completion
+from proconsul.domain.regexp import RegexpError, compile_regexp
 
 
 def groups_of(expression: str, text: str) -> list[str] | None:
-    return run_to_completion(compile_regexp(expression).groups(text, Effort(10**6)))
+    return compile_regexp(expression, captures=True).groups(text)
+
+
+def matching(expression: str, texts: list[str]) -> set[str]:
+    return compile_regexp(expression).select(texts)
 
 
 @pytest.mark.parametrize(
@@ -33,6 +35,10 @@ def groups_of(expression: str, text: str) -> list[str] | None:
         ("\\", "trailing backslash at end of expression: ``"),
         ("\\8", "invalid escape sequence: `\\8`"),
         ("\\x{110000}", "invalid escape sequence: `\\x{110000`"),
+        ("(?<n>a)", "invalid or unsupported Perl syntax: `(?<`"),
+        ("(?P<ä>a)", "invalid named capture: `(?P<ä>`"),
+        (r"a\C", r"invalid escape sequence: `\C`"),
+        ("\udcff", "invalid UTF-8: `\ufffd`"),
         ("(?z)", "invalid or unsupported Perl syntax: `(?z`"),
         ("(?=a)", "invalid or unsupported Perl syntax: `(?=`"),
         ("(?P<a-b>x)", "invalid named capture: `(?P<a-b>`"),
@@ -62,6 +68,9 @@ def test_errors_are_gos(expression: str, problem: str) -> None:
         ("\\x41\\x{42}\\103", "ABC", ["ABC"]),
         ("\\Qa.b\\E+", "a.bb", ["a.bb"]),
         ("(a|ab)(c|bcd)(d*)", "abcd", ["abcd", "a", "bcd", ""]),
+        ("a(.)b", "a\udcffb", ["a\udcffb", "\udcff"]),
+        (r"\p{Greek}+", "aλλ", ["λλ"]),
+        (r"[(?<]\\C", r"<\C", [r"<\C"]),
         ("x", "y", None),
     ],
 )  # fmt: skip
@@ -92,55 +101,23 @@ def test_agrees_with_an_engine_that_backtracks() -> None:
 
 def test_what_makes_others_backtrack_is_linear_here() -> None:
     regexp, text = compile_regexp("^(a+)+$"), "a" * 20_000 + "b"
-    assert run_to_completion(regexp.matching([text], Effort(2 * len(text)))) == set()
+    assert not regexp.matches(text)
 
 
-def test_a_hostile_expression_is_interrupted_within_one_text_and_given_up() -> None:
-    regexp = compile_regexp("(a|b)*a[ab]{400}c")
-    text = "".join(random.Random(1).choices("ab", k=5000))
-    with pytest.raises(TooCostlyError):
-        run_to_completion(regexp.matching([text], Effort(500_000)))
-    taken = sum(1 for _ in regexp.matching([text[:800]], Effort(10**9)))
-    assert taken > 50
-
-
-def test_a_long_text_is_matched_in_pieces() -> None:
-    text = "ab" * 50_000
-    assert run_to_completion(compile_regexp("b{2}|ab$").matching([text, "x"], Effort(10**6))) == {
-        text
-    }
-    assert sum(1 for _ in compile_regexp("b{2}").matching([text], Effort(10**6))) > 10
-
-
-def test_what_was_learned_of_texts_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(regexp_engine, "LEARNED_MAX", 200)
-    texts = [chr(code) + "x" for code in range(100, 400)]
-    assert run_to_completion(compile_regexp("[a-z]x|\\d").matching(texts, Effort(10**6))) == {
-        chr(code) + "x" for code in range(100, 123)
-    }
-
-
-@pytest.mark.parametrize("expression", ["we", "^we", "eb$", "^web$", "", "^", "$", "^$"])
-def test_plain_texts_are_found_without_a_program(expression: str) -> None:
-    texts = ["web", "we", "a web", "eb", "", "web\n"]
-    wanted = {text for text in texts if re.search(expression.replace("$", "\\Z"), text)}
-    assert matching(expression, texts) == wanted
-
-
-def test_too_large_programs_are_refused() -> None:
+@pytest.mark.parametrize(
+    "expression",
+    ["a" * 17_000, "a{0,1000}" * 3, "a?" * 2000, r"\pL" * 30, r"\pL{100}"],
+    ids=range(5),
+)
+def test_too_large_programs_are_refused(expression: str, capfd: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(RegexpError, match="expression too large"):
-        compile_regexp("(?:abcdefgh){1000}")
-    with pytest.raises(RegexpError, match="expression too large"):
-        compile_regexp("a" * 5000)
-    with pytest.raises(RegexpError, match="nests too deeply"):
-        compile_regexp("(" * 500)
+        compile_regexp(expression)
+    assert capfd.readouterr().err == ""
 
 
 def test_filters_of_events_are_small_and_quick() -> None:
     assert matching("^web-[0-9]+$", [f"web-{n}" for n in range(500)] + ["db"]) == {
         f"web-{n}" for n in range(500)
     }
-    with pytest.raises(RegexpError, match="expression too large"):
-        matching("a{600}", ["a"])
     with pytest.raises(RegexpError, match="expression takes too long"):
-        matching("(.|a)*a(.|b){60}c", ["".join(random.Random(1).choices("ab", k=2000))])
+        matching("(.|a)*a(.|b){600}c", ["".join(random.Random(1).choices("ab", k=2000))])

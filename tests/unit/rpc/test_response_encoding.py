@@ -13,11 +13,10 @@ from proconsul.domain import kv
 from proconsul.domain.base import decode, encode
 from proconsul.domain.config_entries import kinds
 from proconsul.domain.config_entries import messages as ce
-from proconsul.domain.decode_steps import decode_answer
+from proconsul.domain.decoding import decode_large
 from proconsul.domain.discovery_chain import types as dc
 from proconsul.rpc.encoding import encode_response
 from proconsul.runtime.encoder import Encoder
-from proconsul.util.steps import run_to_completion
 
 MANY = range(70_000)
 NAMES = [f"{number:05}" for number in range(5000)]
@@ -74,7 +73,7 @@ def test_rows_within_rows_survive_a_round_trip(answer: Any) -> None:
     parts = parts_of(answer)
     data = b"".join(parts)
     assert data == encode(answer)
-    assert run_to_completion(decode_answer(data, type(answer))) == answer
+    assert decode_large(data, type(answer)) == answer
 
 
 def test_an_answer_may_be_deeper_than_a_request() -> None:
@@ -82,7 +81,7 @@ def test_an_answer_may_be_deeper_than_a_request() -> None:
     for _ in range(60):
         settings = {"inner": settings}
     service = c.NodeService(proxy=c.ConnectProxyConfig(config=settings))
-    assert run_to_completion(decode_answer(encode(service), c.NodeService)) == service
+    assert decode_large(encode(service), c.NodeService) == service
 
 
 def test_keys_that_are_bytes_can_be_encoded_beside_texts_that_are_not_utf8() -> None:

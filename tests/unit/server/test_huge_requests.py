@@ -36,7 +36,6 @@ from proconsul.server.server import Server
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError, WireError
-from proconsul.util.steps import run_to_completion
 
 MASTER = "5a000000-0000-0000-0000-000000000001"
 CALLS_MAX, PERMITTED_CALLS_MAX = 60_000, 150_000
@@ -144,7 +143,7 @@ def test_no_huge_text_list_or_map_reaches_an_endpoint() -> None:
     for method in METHODS.values():
         for path, body in requests(method, "", **sizes):
             try:
-                run_to_completion(limits.decode_steps(body, method.request))
+                limits.decode_steps(body, method.request)
             except WireError:
                 continue
             accepted.add(path)
@@ -265,6 +264,6 @@ _WRITE = {"Verb": "set", "DirEnt": {"Key": "k"}}
 def test_fields_that_an_endpoint_does_not_use_are_checked_too(
     method: str, body: object, path: str
 ) -> None:
-    request = run_to_completion(limits.decode_steps(encode(body), method.request))
+    request = limits.decode_steps(encode(body), method.request)
     with pytest.raises(WireError, match=path):
         check_loose_fields(request)

@@ -11,10 +11,9 @@ from hypothesis import strategies as st
 
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.messages import MessageType
-from proconsul.domain.unknown_fields import decode_whole, decode_whole_record
+from proconsul.domain.unknown_fields import decode_whole
 from proconsul.state.fsm import Fsm
 from proconsul.state.restore import config_entry_kinds
-from proconsul.util.steps import run_to_completion
 
 HEADER = b"\x80"
 NODE = {"Node": "n", "Address": "10.0.0.1"}
@@ -79,7 +78,7 @@ def test_a_large_record_is_decoded_like_a_small_one(text: bytes, shift: int) -> 
     links = [{"ID": "p"}] * 600 + [{"ID": text, "Scope": text}]
     description = b"x" * shift + (text + "€".encode()) * 12_000
     data = packed({"Description": description, "Policies": links, "Later": {"a": [text]}})
-    token, unknown = run_to_completion(decode_whole_record(data, ACLToken))
+    token, unknown = decode_whole(data, ACLToken)
     assert (token, unknown) == decode_whole(data, ACLToken)
     assert unknown[b"Policies"][-1] == {b"Scope": text}
 
@@ -89,7 +88,7 @@ def test_keys_whose_hashes_a_sender_can_choose_are_left_out() -> None:
         "times": {msgpack.Timestamp(1): 1, 2: 2},
         "long": dict.fromkeys(["a", *range(2000)], 1),
     }
-    _, unknown = run_to_completion(decode_whole_record(packed({"Later": later}), ACLToken))
+    _, unknown = decode_whole(packed({"Later": later}), ACLToken)
     assert unknown == {b"Later": {b"times": {2: 2}, b"long": {b"a": 1}}}
 
 

@@ -19,7 +19,6 @@ from proconsul.domain.prepared_query import (
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
 from proconsul.state.prepared_queries import QueryError
-from proconsul.util.steps import run_to_completion
 
 TEMPLATE = QueryTemplateOptions(type="name_prefix_match")
 
@@ -41,7 +40,7 @@ class Queries:
         return self.fsm.apply(self.index, encode_command(MessageType.PREPARED_QUERY, request))
 
     def service(self, name: str) -> str | None:
-        found = run_to_completion(self.store.queries.resolve(name))
+        found = self.store.queries.resolve(name)
         return None if found is None else found.service.service
 
 

@@ -15,7 +15,7 @@ from proconsul.agent.proxies.mesh_instances import Group, mesh_instances
 from proconsul.domain.catalog import TERMINATING_GATEWAY, CheckServiceNode, NodeService
 from proconsul.domain.config_entries.kinds import ServiceResolverSubset
 from proconsul.domain.discovery_chain.graph import NO_RESOLVER
-from proconsul.domain.filters.filter import FilterError, filter_in_steps
+from proconsul.domain.filters.filter import FilterError, compile_filter
 from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.mesh_gateway import (
     SERVICE_CONNECT_TIMEOUT_S,
@@ -99,8 +99,8 @@ def _groups_by_service(inputs: ProxyInputs) -> dict[str, list[Group]]:
 
 def _subset(groups: Sequence[Group], subset: ServiceResolverSubset) -> Steps[tuple[Endpoint, ...]]:
     try:
-        wanted = yield from filter_in_steps(subset.filter, CheckServiceNode)
-        rows = yield from wanted.rows_in_steps([row for group in groups for row in group.rows])
+        wanted = compile_filter(subset.filter, CheckServiceNode)
+        rows = yield from wanted.select([row for group in groups for row in group.rows])
     except FilterError:  # the agents of its callers log the error
         return ()
     return endpoints_of(rows, wan=False, only_passing=subset.only_passing)

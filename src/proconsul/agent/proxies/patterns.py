@@ -12,13 +12,11 @@ from msgspec.structs import replace
 
 from proconsul.domain.config_entries.kinds import ServiceRoute, ServiceRouteHTTPMatch
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
-from proconsul.domain.regexps.regexps import PROGRAM_MAX, RegexpError, regexp_in_steps
+from proconsul.domain.regexp import RegexpError, compile_regexp
 from proconsul.util.steps import Steps
 
 log = logging.getLogger("proconsul.proxycfg")
 
-RE2_PROGRAM_MAX = 400_000
-"""So many instructions fit into the memory that Envoy's RE2 has for an expression."""
 PARAMETER_BYTES_MAX = 1024
 """Envoy's limit for the name of a query parameter."""
 
@@ -61,17 +59,9 @@ def _problem(route: ServiceRoute, shares_routes: bool) -> Steps[str]:
         yield
         try:
             if expression:
-                yield from regexp_in_steps(expression, _program_max(expression))
+                compile_regexp(expression)
         except RegexpError as error:
-            # Envoy takes larger expressions than we do, and knows the classes of Unicode's scripts.
-            may_be_valid = "too large" in str(error) or "`\\p{" in str(error).lower()
-            if shares_routes or not may_be_valid:
+            # Envoy takes larger expressions than we do.
+            if shares_routes or not error.may_be_valid:
                 return str(error)
     return ""
-
-
-def _program_max(expression: str) -> int:
-    """Returns a size that Envoy accepts. A class is one instruction here, but RE2 spells out its UTF-8."""
-    wide = len(expression) - len(expression.encode("ascii", "ignore")) + expression.count("\\x{")
-    class_size = 100 + 10 * wide + 2000 * expression.lower().count("\\p")
-    return min(PROGRAM_MAX, RE2_PROGRAM_MAX // class_size)

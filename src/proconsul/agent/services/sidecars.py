@@ -16,7 +16,6 @@ from proconsul.domain.fields import Tag, tagged
 from proconsul.domain.golang.decode import decode_service_definition
 from proconsul.domain.validate import check_service, check_service_meta
 from proconsul.util.address import host_port
-from proconsul.util.steps import run_to_completion
 
 LISTENING_INTERVAL_NS = 10_000_000_000
 _LOCALHOST = "127.0.0.1"
@@ -41,7 +40,7 @@ def expanded(
     if nested is None:
         return [definition]
     own = replace(service, connect=replace(service.connect, sidecar_service=None))
-    given = run_to_completion(decode_service_definition(nested))
+    given = decode_service_definition(nested)
     if given.service.meta and (wrong := check_service_meta(given.service.kind, given.service.meta)):
         raise DefinitionError(wrong)
     sidecar = _sidecar(service, given.service)

@@ -20,7 +20,6 @@ from proconsul.domain.prepared_query import PreparedQuery, ServiceQuery
 from proconsul.domain.query_template import CompiledTemplate, compile_template
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import run_to_completion
 
 GAPS_MAX = 64
 
@@ -147,10 +146,8 @@ class Routes:
         if prefix is None:
             return None
         if (home.name, prefix) not in self._templates:
-            self._templates[home.name, prefix] = run_to_completion(
-                compile_template(home.templates[prefix])
-            )
-        return run_to_completion(self._templates[home.name, prefix].render(name, ""))
+            self._templates[home.name, prefix] = compile_template(home.templates[prefix])
+        return self._templates[home.name, prefix].render(name, "")
 
 
 def _by_chain(origin: DatacenterFacts, route: CallRoute) -> CallRoute:

@@ -10,7 +10,7 @@ from proconsul.diagnostics.inventory.routes import CallRoute
 from proconsul.domain import catalog
 from proconsul.domain.base import GoStruct
 from proconsul.domain.discovery_chain.types import DiscoveryTarget
-from proconsul.domain.filters.filter import filter_in_steps
+from proconsul.domain.filters.filter import compile_filter
 from proconsul.domain.mesh_rules import first_gateways, health_of, is_terminating
 from proconsul.server.queries.selection import Selector
 from proconsul.util.errors import ProconsulError
@@ -136,11 +136,9 @@ class Situation:
             rows = [row for row in rows if selector.selects(row)]
             return len(selector.without_failing_gateways(rows, behind) if is_terminated else rows)
         try:
-            subset = run_to_completion(
-                filter_in_steps(target.subset.filter, catalog.CheckServiceNode)
-            )
-            rows = run_to_completion(subset.rows_in_steps(rows))
-            behind = run_to_completion(subset.rows_in_steps(behind))
+            subset = compile_filter(target.subset.filter, catalog.CheckServiceNode)
+            rows = run_to_completion(subset.select(rows))
+            behind = run_to_completion(subset.select(behind))
         except ProconsulError:  # Consul stores subsets without checking their filters
             return None
         strict = target.subset.only_passing

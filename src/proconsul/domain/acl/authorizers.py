@@ -24,7 +24,7 @@ from proconsul.domain.acl.rules import (
 )
 from proconsul.domain.errors import PermissionDeniedError
 
-UNPRIVILEGED_BYTES_MAX = 64 * 1024
+UNPRIVILEGED_BYTES_MAX, UNPRIVILEGED_VALUES_MAX = 64 * 1024, 16_384
 """Larger requests are decoded only after `require_for_large_request`."""
 
 

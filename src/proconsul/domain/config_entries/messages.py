@@ -27,22 +27,15 @@ from proconsul.domain.catalog import ExposeConfig, MeshGatewayConfig
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.entry import ConfigEntryError
 from proconsul.domain.config_entries.forms import make
-from proconsul.domain.decode_steps import (
-    ANSWER_PIECE_BYTES,
-    PIECE_BYTES,
-    RECORD_PIECE_BYTES,
-    REQUESTS,
-    Reader,
-    decode_answer,
-    decode_steps,
+from proconsul.domain.decoding import (
+    decode_large,
 )
 from proconsul.domain.mesh_requests import ServiceId
 from proconsul.domain.options import QueryMeta
 from proconsul.domain.unknown_fields import decode_whole, used_paths
 from proconsul.util.errors import WireError
-from proconsul.util.steps import Steps
 from proconsul.wire import msgpack
-from proconsul.wire.msgpack_depth import cut_deep_values
+from proconsul.wire.msgpack_depth import count_values, cut_deep_values
 
 _MAPS = frozenset(bytes((first,)) for first in (*range(0x80, 0x90), 0xDE, 0xDF))
 
@@ -54,13 +47,6 @@ def pack(entry: c.ConfigEntry) -> Raw:
 
 def _interface(kind: str, struct: bytes) -> Raw:
     return raw_bytes(struct) if kind == c.PROXY_DEFAULTS else Raw(struct)
-
-
-def _unpacked(kind: str, raw: Raw) -> Steps[c.ConfigEntry]:
-    """Decodes the result of `pack` in an answer. Raises `WireError`."""
-    entry = yield from decode_answer(*_packed(kind, raw))
-    yield
-    return entry
 
 
 def _packed(kind: str, raw: Raw | bytes) -> tuple[bytes, type[c.ConfigEntry]]:
@@ -84,12 +70,12 @@ class _Values:
     """Reads the values of a message one after the other."""
 
     def __init__(self, data: bytes | memoryview) -> None:
-        self._rest = bytes_of(Raw(data))
+        self._rest = view_of(data)
 
     def raw(self) -> bytes:
         size = msgpack.size_of_first(self._rest)
         found, self._rest = self._rest[:size], self._rest[size:]
-        return found
+        return bytes(found)
 
     def text(self) -> str:
         return msgpack.as_text(msgpack.unpack(self.raw()))
@@ -117,11 +103,10 @@ class ConfigEntryRequest(SelfMarshalled, frozen=True, gc=False):
 
     @classmethod
     @override
-    def wire_steps(cls, data: bytes | memoryview) -> Steps[Self]:
-        values = Reader(view_of(data), PIECE_BYTES, REQUESTS)
-        kind = yield from values.value(str, "Kind")
-        body = yield from values.value(_RequestBody)
-        entry = yield from decode_steps(*_packed(kind, body.Entry))
+    def from_wire(cls, data: bytes | memoryview) -> Self:
+        values = _Values(data)
+        kind, body = values.text(), decode(values.raw(), _RequestBody)
+        entry = decode(*_packed(kind, body.Entry))
         return cls(body.Op, body.Datacenter, entry, body.Token)
 
 
@@ -139,14 +124,10 @@ def open_request(data: bytes | memoryview) -> tuple[str, str, bytes]:
     return body.Op, kind, _struct(body.Entry)
 
 
-def open_record(data: memoryview) -> Steps[tuple[str, bytes]]:
-    """Returns the kind and the encoded entry in a snapshot's record, in steps. Raises `WireError`."""
-    values = Reader(view_of(data), RECORD_PIECE_BYTES)
-    try:
-        kind = yield from values.value(str, "Kind")
-        return kind, _struct((yield from values.value(_RequestBody)).Entry)
-    except WireError:
-        return open_request(data)[1:]  # it may have more levels than `Reader` allows
+def count_request_values(data: bytes) -> int:
+    """Does the same as `count_values` for a request, whose msgpack is wrapped in byte fields."""
+    outer = count_values(b"\x92" + view_of(data))  # the kind and the body as a list
+    return max(outer, count_values(open_request(data)[2]))
 
 
 def snapshot_record(kind: str, struct: bytes) -> bytes:
@@ -214,13 +195,11 @@ class IndexedConfigEntries(_Answer, frozen=True, gc=False):
 
     @classmethod
     @override
-    def wire_steps(cls, data: bytes | memoryview) -> Steps[Self]:
-        values, entries = Reader(view_of(data), ANSWER_PIECE_BYTES), list[c.ConfigEntry]()
-        yield from values.value(int)
-        kind = yield from values.value(str)
-        body = yield from values.value(_ListBody)
-        for raw in body.entries or ():
-            entries += [(yield from _unpacked(kind or _kind_in(raw), raw))]
+    def from_wire(cls, data: bytes | memoryview) -> Self:
+        values = _Values(data)
+        values.raw()  # the number of entries
+        kind, body = values.text(), decode_large(values.raw(), _ListBody)
+        entries = (decode(*_packed(kind or _kind_in(raw), raw)) for raw in body.entries or ())
         return cls(kind=kind, entries=tuple(entries), **_fields_of(body))
 
 
@@ -264,17 +243,17 @@ class IndexedGenericConfigEntries(_Answer, frozen=True, gc=False):
 
     @classmethod
     @override
-    def wire_steps(cls, data: bytes | memoryview) -> Steps[Self]:
-        values, entries = Reader(view_of(data), ANSWER_PIECE_BYTES), list[c.ConfigEntry]()
+    def from_wire(cls, data: bytes | memoryview) -> Self:
+        values, entries = _Values(data), list[c.ConfigEntry]()
         unsupported = []
-        for _ in range((yield from values.value(int))):
-            kind = yield from values.value(str)
-            raw = yield from values.value(Raw)
+        for _ in range(decode(values.raw(), int)):
+            kind = values.text()
+            raw = Raw(values.raw())
             if found := _unsupported(kind, raw):
                 unsupported.append(found)
             else:
-                entries += [(yield from _unpacked(kind, raw))]
-        meta = _fields_of((yield from values.value(QueryMeta)))
+                entries.append(decode(*_packed(kind, raw)))
+        meta = _fields_of(decode(values.raw(), QueryMeta))
         return cls(entries=tuple(entries), unsupported=tuple(unsupported), **meta)
 
 

@@ -32,10 +32,9 @@ from proconsul.domain.intention_permissions import (
     IntentionPermission,
     precedence_of,
 )
-from proconsul.domain.regexps.regexps import PROGRAM_MAX, RegexpError, regexp_in_steps
+from proconsul.domain.regexp import RegexpError, compile_regexp
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote as quote
-from proconsul.util.steps import run_to_completion
 
 SERVICE_INTENTIONS = "service-intentions"
 
@@ -44,8 +43,6 @@ PERMISSIONS_MAX = 100
 REPEATED_DENIAL_CHARS_MAX = 64 * 1024
 """The limit for the strings of these repeated denials. Envoy's patterns are up to 50 times as long."""
 _STRING_BYTES_MAX = 512
-_UNICODE_PROGRAM_MAX = 100
-"""RE2 needs over a thousand instructions for a Unicode class, where we count one."""
 _METHODS = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE")
 _HEADER_NAME = re.compile(r":?[-!#$%&'*+.^_`|~0-9A-Za-z]{1,256}")
 """A token of RFC 9110, or a pseudo-header of HTTP/2."""
@@ -254,9 +251,8 @@ def _regex_problems(where: str, regex: str) -> Iterator[str]:
     if not regex:
         return
     yield from _string_problems(where, regex)
-    program_max = _UNICODE_PROGRAM_MAX if r"\p" in regex.lower() else PROGRAM_MAX
     try:
-        run_to_completion(regexp_in_steps(regex, program_max))
+        compile_regexp(regex)
     except RegexpError as error:
         yield f"{where} must be a regular expression of RE2: {error}"
 

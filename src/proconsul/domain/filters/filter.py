@@ -1,137 +1,129 @@
 """Filter expressions for rows, as in `?filter=` (go-bexpr 0.1.2, `validate.go`, `evaluate.go`).
 
-An expression is parsed (`grammar`), checked against the fields of a row (`fields`), and compiled to tests of
-columns (`compiler`, `columns`). These modules are loaded with the first expression, and everything runs in
-steps. A compiled filter is kept for the next request.
+An expression is parsed (`grammar`), checked against the fields of a row (`fields`), and compiled to a
+predicate (`compiler`). These modules are loaded with the first expression.
 
-    wanted = yield from filter_in_steps('Service.Tags contains "v1"', CheckServiceNode)
-    rows = yield from wanted.rows_in_steps(found)
+    wanted = compile_filter('Service.Tags contains "v1"', CheckServiceNode)
+    rows = yield from wanted.select(found)
 
 If a selector passes a nil pointer, Consul's server panics. Here, the result is the same as for a missing key
-in a map. A filter that costs too much ends with an error.
+in a map. The work is the product of the expression and the rows, so it is limited.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import lru_cache
-from itertools import compress, islice
-from typing import TYPE_CHECKING, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 import msgspec
 
 from proconsul.domain.errors import DomainError
-from proconsul.util.steps import Effort, Steps, TooCostlyError
+from proconsul.domain.regexp import compile_regexp
+from proconsul.util.steps import Steps
 
-if TYPE_CHECKING:
-    from proconsul.domain.filters.columns import Column, Truth
-    from proconsul.domain.regexps.engine import Regexp
-
-MATCHES_MAX = 256
-"""The limit for comparisons in one expression."""
-EFFORT_MAX = 20_000_000
-"""The limit for one use of a filter, about a second."""
-ROWS_AT_ONCE = 128
-KEPT_INSTRUCTIONS_MAX = 1000
-"""Filters with larger regular expressions are compiled again for each request."""
+SHORT_CHARS_MAX = 512
+"""An expression of this length is parsed in a few milliseconds."""
+ROW_COST_MAX, COST_MAX = 10_000_000, 1_000_000_000
+"""The limits for one row and for all rows, in the units of `Meter`: about 0.1 s and 10 s."""
+_STEP_COST = 5000
+_RESULTS_MAX = 16_384
 
 T = TypeVar("T")
 K = TypeVar("K")
-Test: TypeAlias = "Callable[[Column, Effort], Steps[Truth]]"
-
-_PREFIX = "Failed to create boolean expression evaluator: "
+Test: TypeAlias = "Callable[[Any, Meter], bool]"
 
 
 class FilterError(DomainError):
-    """The expression is not a valid filter for these rows. The text is go-bexpr's."""
+    """The expression is not a valid filter for these rows. The message is go-bexpr's."""
 
 
-class Filter:
+class Meter:
+    """Counts the worst-case cost of one use of a filter, in units of about 10 ns."""
+
+    __slots__ = ("_regexp", "_results", "row_start", "spent")
+
+    def __init__(self) -> None:
+        self.spent = self.row_start = 0
+        self._regexp = lru_cache(None)(compile_regexp)
+        """Filters do not keep their regular expressions, because blocking queries keep the filters."""
+        self._results: dict[tuple[str, str], bool] = {}
+
+    def spend(self, cost: int) -> None:
+        """Counts work before it is done. Raises `FilterError` beyond the limits."""
+        self.spent += cost
+        if self.spent - self.row_start > ROW_COST_MAX or self.spent > COST_MAX:
+            raise FilterError(
+                "the filter takes too long: ask for fewer rows, or compare with == instead of matches"
+            )
+
+    def matches(self, source: str, text: str) -> bool:
+        """Searches `text` for a regular expression. Results are cached, since rows share many strings."""
+        self.spend(len(text) >> 6)
+        if (found := self._results.get((source, text))) is None:
+            regexp = self._regexp(source)
+            self.spend(regexp.cost(text))
+            if len(self._results) >= _RESULTS_MAX:
+                self._results.clear()
+            found = self._results[source, text] = regexp.matches(text)
+        return found
+
+
+class Filter(msgspec.Struct, frozen=True):
     """Selects rows. Without an expression, it selects all."""
 
-    def __init__(
-        self, expression: str, test: Test | None, regexps: list[Regexp], problem: str = ""
-    ) -> None:
-        """`problem` is an error in the expression that is reported only if there are rows."""
-        self._expression, self._test, self._problem = expression, test, problem
-        self._regexps = regexps
+    expression: str = ""
+    test: Test | None = None
+    row_cost: int = 0
+    problem: str = ""
+    """An error in the expression that is reported only if there are rows."""
 
-    @property
-    def instructions(self) -> int:
-        """The size of its regular expressions, in instructions."""
-        return sum(map(len, self._regexps))
-
-    def rows_in_steps(self, rows: list[T]) -> Steps[list[T]]:
-        """Returns the rows that match. Raises `FilterError` if that takes too long."""
-        if not self._expression:
+    def select(self, rows: list[T], values: Iterable[object] | None = None) -> Steps[list[T]]:
+        """Returns the rows that match, or those whose `values` do. Raises `FilterError`."""
+        if not self.expression or not rows:
             return rows
-        return (yield from self._chosen(rows, rows))
+        if self.test is None:
+            raise FilterError(self.problem)
+        found, meter, pause_at = [], Meter(), _STEP_COST
+        for row, value in zip(rows, values or rows, strict=True):
+            meter.row_start = meter.spent
+            meter.spend(self.row_cost)
+            if self.test(value, meter):
+                found.append(row)
+            if meter.spent > pause_at:
+                pause_at = meter.spent + _STEP_COST
+                yield
+        return found
 
-    def values_in_steps(self, rows: dict[K, T]) -> Steps[dict[K, T]]:
-        """Returns the items whose values match. Raises `FilterError` if that takes too long."""
-        if not self._expression:
+    def select_values(self, rows: dict[K, T]) -> Steps[dict[K, T]]:
+        """Returns the items whose values match. Raises `FilterError`."""
+        if not self.expression:
             return rows
-        return dict((yield from self._chosen(list(rows.items()), rows.values())))
-
-    def _chosen(self, items: list[T], rows: Iterable[object]) -> Steps[list[T]]:
-        """Returns the items whose `rows` match."""
-        if self._problem and items:
-            raise FilterError(self._problem)
-        effort, left = Effort(EFFORT_MAX), iter(rows)
-        truth = bytearray()
-        try:
-            while batch := list(islice(left, ROWS_AT_ONCE)):
-                truth += yield from self._matching(batch, effort)
-        except TooCostlyError:
-            raise FilterError(
-                f"the filter {_shortened(self._expression)} takes too long for {len(items)} rows:"
-                " ask for fewer rows, or compare with == instead of matches"
-            ) from None
-        finally:
-            for regexp in self._regexps:
-                regexp.forget()
-        return list(compress(items, truth))
-
-    def _matching(self, rows: list[object], effort: Effort) -> Steps[Truth]:
-        """Returns which of the rows match."""
-        from proconsul.domain.filters.columns import Column
-
-        assert self._test is not None
-        return (yield from self._test(Column(rows), effort))
+        return dict((yield from self.select(list(rows.items()), list(rows.values()))))
 
 
-EVERYTHING = Filter("", None, [])
+EVERYTHING = Filter()
 """The filter for requests without an expression."""
 
 
-def filter_in_steps(
-    expression: str, row: type[msgspec.Struct], *, judged_by_rows: bool = False
-) -> Steps[Filter]:
-    """Returns a filter for rows of this type. Raises `FilterError` with go-bexpr's text.
+def compile_filter(expression: str, row: type[msgspec.Struct], *, lenient: bool = False) -> Filter:
+    """Returns a filter for rows of this type. Raises `FilterError`. Endpoints use `load_filter` instead.
 
-    `judged_by_rows`: unknown selectors are reported only if there is a row, as in `/v1/agent/checks`.
+    With `lenient`, unknown selectors are reported only if there is a row, as in `/v1/agent/checks`.
     """
     if not expression:
         return EVERYTHING
-    kept = _kept(expression, row, judged_by_rows)
-    if kept:
-        return kept[0]
-    from proconsul.domain.filters.compiler import compiled
+    cached = _compile_short if len(expression) <= SHORT_CHARS_MAX else _compile_long
+    return cached(expression, row, lenient)
+
+
+def _compile(expression: str, row: type[msgspec.Struct], lenient: bool) -> Filter:
+    from proconsul.domain.filters.compiler import build_filter
 
     try:
-        made = yield from compiled(expression, row, judged_by_rows)
+        return build_filter(expression, row, lenient)
     except FilterError as error:
-        raise FilterError(f"{_PREFIX}{error}") from None
-    if made.instructions <= KEPT_INSTRUCTIONS_MAX:
-        kept[:] = [made]
-    return made
+        raise FilterError(f"Failed to create boolean expression evaluator: {error}") from None
 
 
-@lru_cache(maxsize=128)
-def _kept(_expression: str, _row: type[msgspec.Struct], _judged_by_rows: bool) -> list[Filter]:
-    """Returns the cached list for a compiled filter. It is empty until there is one."""
-    return []
-
-
-def _shortened(expression: str) -> str:
-    return f"`{expression}`" if len(expression) <= 100 else f"`{expression[:97]}...`"
+_compile_short, _compile_long = lru_cache(128)(_compile), lru_cache(8)(_compile)

@@ -17,10 +17,8 @@ from typing import Any, TypeAlias
 from proconsul.domain.filters.filter import FilterError
 from proconsul.domain.filters.tree import Both, Either, Expression, Match, Not, Operator
 from proconsul.util.goquote import go_unquote
-from proconsul.util.steps import ROWS_PER_STEP, Steps
 
-EXPRESSION_CHARS_MAX = 16 << 10
-SELECTOR_NAMES_MAX = 64
+EXPRESSION_CHARS_MAX = 64 << 10
 DEPTH_MAX = 32
 """The limit for nested parentheses. go-bexpr needs four times as long per level, so nobody uses 20."""
 
@@ -46,11 +44,11 @@ _DIGITS = frozenset("0123456789")
 _IDENTIFIER = _LETTERS | _DIGITS | {"_"}
 
 
-def parse(expression: str) -> Steps[Expression]:
+def parse(expression: str) -> Expression:
     """Parses an expression. Raises `FilterError`."""
     if len(expression) > EXPRESSION_CHARS_MAX:
         raise FilterError(f"expression of {len(expression)} characters is too long")
-    return (yield from _Parser(expression).parse())
+    return _Parser(expression).parse()
 
 
 @cache
@@ -59,10 +57,7 @@ def _run_of(chars: frozenset[str] | str) -> re.Pattern[str]:
 
 
 class _Parser:
-    """Methods with the name of a grammar rule take a position and return `_Found`.
-
-    Rules that can be nested work in steps.
-    """
+    """Methods with the name of a grammar rule take a position and return `_Found`."""
 
     def __init__(self, text: str) -> None:
         self._text = text
@@ -72,8 +67,8 @@ class _Parser:
         self._wanted_at, self._wanted = 0, set[str]()
         self._depth = 0
 
-    def parse(self) -> Steps[Expression]:
-        found = yield from self._input()
+    def parse(self) -> Expression:
+        found = self._input()
         if found is None and not self._errors:
             wanted = self._wanted - {"!."}
             names = sorted(wanted, key=str.encode) + (["EOF"] if "!." in self._wanted else [])
@@ -86,15 +81,15 @@ class _Parser:
         tree: Expression = found
         return tree
 
-    def _input(self) -> Steps[Any]:
+    def _input(self) -> Any:
         at = self._space_maybe(0)
         if (inside := self._token("(", at)) is not None:
-            found = yield from self._either(self._space_maybe(inside))
+            found = self._either(self._space_maybe(inside))
             if found is not None:
                 end = self._token(")", self._space_maybe(found[1]))
                 if end is not None and self._end(self._space_maybe(end)):
                     return found[0]
-        found = yield from self._either(self._space_maybe(0))
+        found = self._either(self._space_maybe(0))
         if found is not None and self._end(self._space_maybe(found[1])):
             return found[0]
         return None
@@ -105,14 +100,6 @@ class _Parser:
         key = (name, at, self._negated)
         if key not in self._memo:
             self._memo[key] = rule(at)
-        return self._memo[key]
-
-    def _once_in_steps(
-        self, name: str, at: int, rule: Callable[[int], Steps[_Found]]
-    ) -> Steps[_Found]:
-        key = (name, at, self._negated)
-        if key not in self._memo:
-            self._memo[key] = yield from rule(at)
         return self._memo[key]
 
     def _note(self, ok: bool, at: int, want: str) -> None:
@@ -184,56 +171,53 @@ class _Parser:
 
     # -- expressions
 
-    def _either(self, at: int) -> Steps[_Found]:
-        return self._once_in_steps("or", at, lambda at: self._chain("or", Either, self._both, at))
+    def _either(self, at: int) -> _Found:
+        return self._once("or", at, lambda at: self._chain("or", Either, self._both, at))
 
-    def _both(self, at: int) -> Steps[_Found]:
-        return self._once_in_steps("and", at, lambda at: self._chain("and", Both, self._not, at))
+    def _both(self, at: int) -> _Found:
+        return self._once("and", at, lambda at: self._chain("and", Both, self._not, at))
 
     def _chain(
-        self, word: str, join: type[Both | Either], rule: Callable[[int], Steps[_Found]], at: int
-    ) -> Steps[_Found]:
-        found = yield from rule(at)
+        self, word: str, join: type[Both | Either], rule: Callable[[int], _Found], at: int
+    ) -> _Found:
+        found = rule(at)
         if found is None:
             return None
         parts, end = [found[0]], found[1]
         while (after := self._phrase((word,), end, tail=True)) is not None:
-            found = yield from rule(after)
+            found = rule(after)
             if found is None:
                 break
             parts.append(found[0])
             end = found[1]
         return (parts[0] if len(parts) == 1 else join(tuple(parts))), end
 
-    def _not(self, at: int) -> Steps[_Found]:
+    def _not(self, at: int) -> _Found:
         starts, place = [at], at
         while (word := self._token("not", place)) is not None and (
             after := self._space(word)
         ) is not None:
             place = after
             starts.append(place)
-            if len(starts) % ROWS_PER_STEP == 0:
-                yield
-        found = yield from self._once_in_steps("grouping", starts.pop(), self._grouping)
+        found = self._once("grouping", starts.pop(), self._grouping)
         while starts:
             start = starts.pop()
             if found is None:
                 # A name may begin with `not`, so it may be a selector after all.
-                found = yield from self._once_in_steps("grouping", start, self._grouping)
+                found = self._once("grouping", start, self._grouping)
             else:
                 inner, end = found
                 found = (inner.of if isinstance(inner, Not) else Not(inner)), end
         return found
 
-    def _grouping(self, at: int) -> Steps[_Found]:
-        yield
+    def _grouping(self, at: int) -> _Found:
         inside = self._token("(", at)
         found: _Found = None
         if inside is not None:
             self._depth += 1
             if self._depth > DEPTH_MAX:
                 raise FilterError(f"parentheses are nested more than {DEPTH_MAX} deep")
-            found = yield from self._either(self._space_maybe(inside))
+            found = self._either(self._space_maybe(inside))
             self._depth -= 1
         if found is not None:
             place = self._space_maybe(found[1])
@@ -309,8 +293,6 @@ class _Parser:
             part = part or self._index(end)
             if part is None:
                 return tuple(names), end
-            if len(names) == SELECTOR_NAMES_MAX:
-                raise FilterError(f"a selector has more than {SELECTOR_NAMES_MAX} parts")
             names.append(part[0])
             end = part[1]
 

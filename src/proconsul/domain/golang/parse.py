@@ -12,7 +12,7 @@ from typing import Any, NoReturn
 import msgspec
 
 from proconsul.util.errors import ProconsulError
-from proconsul.util.nesting import nesting_of
+from proconsul.util.nesting import MAP_VALUES_MIN, VALUES_MAX, nesting_of
 
 NESTING_MAX = 32
 """The limit for nested lists and maps. Data in the log must be readable on every server, however deep its
@@ -29,7 +29,7 @@ class GoDecodeError(ProconsulError):
 def parse_json(body: bytes) -> Any:
     """Returns the first JSON value in `body`. As in Go, the rest is ignored.
 
-    Raises `GoDecodeError`, also for more than `NESTING_MAX` levels.
+    Raises `GoDecodeError`, also for more than `NESTING_MAX` levels or `VALUES_MAX` values.
     """
     if not body.strip():
         raise GoDecodeError("EOF")
@@ -41,15 +41,18 @@ def parse_json(body: bytes) -> Any:
         ):  # msgspec says so of lone surrogates, too
             raise GoDecodeError("unexpected EOF") from None
         value = _parse_leniently(body.decode("utf-8", "replace").lstrip(" \t\r\n"))
-    if punctuation(body)[0] > NESTING_MAX and nesting_of(value).levels > NESTING_MAX:
-        raise GoDecodeError("exceeded max depth")
+    if body.count(b"{") + body.count(b"[") > NESTING_MAX or len(body) > VALUES_MAX:
+        nesting = nesting_of(value)
+        if nesting.levels > NESTING_MAX:
+            raise GoDecodeError("exceeded max depth")
+        if nesting.items > VALUES_MAX:
+            raise GoDecodeError(f"the request expands to more than {VALUES_MAX} values")
     return value
 
 
-def punctuation(body: bytes) -> tuple[int, int]:
-    """Returns upper bounds for the number of lists and maps in a JSON text, and for that of its values."""
-    containers = body.count(b"{") + body.count(b"[")
-    return containers, containers + body.count(b",")  # punctuation in texts counts, too
+def estimate_values(body: bytes) -> int:
+    """Returns an upper bound for the values in JSON. Punctuation in strings counts, too."""
+    return MAP_VALUES_MIN * body.count(b"{") + body.count(b"[") + body.count(b",")
 
 
 def _parse_leniently(text: str) -> Any:

@@ -8,14 +8,12 @@ import os
 import platform
 import socket
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
 from proconsul import CONSUL_VERSION
 from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.errors import DomainError, PermissionDeniedError
-from proconsul.domain.filters.filter import filter_in_steps
-from proconsul.gossip.core.serf import Member
 from proconsul.interfaces.http import views
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
@@ -23,11 +21,11 @@ from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.query import LIST_CHARS_MAX, ApiRequest, parse_bool
 from proconsul.interfaces.http.responses import text_answer
 from proconsul.net.http import Response
+from proconsul.rpc.filters import load_filter
 from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.telemetry.logs import Monitor, is_level
 from proconsul.telemetry.metrics import PROMETHEUS_CONTENT_TYPE
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import Steps, mapped
 
 ALL_SEGMENTS = "_all"
 UNKNOWN_DATE = "1970-01-01T00:00:01Z"
@@ -72,16 +70,12 @@ async def members(api: HttpApi, req: ApiRequest) -> Response:
         raise HttpError(500, "Network segments are not supported in this version of Consul")
     found = await api.agent.membership.members(wan, api.token(req))
     if expression := req.first("filter"):
-        found = await run_steps(_chosen_members(expression, found))
+        wanted = await load_filter(expression, _MemberRow)
+        rows = (
+            _MemberRow(row.name, *row.address[:2], dict(row.tags), int(row.status)) for row in found
+        )
+        found = await run_steps(wanted.select(list(found), rows))
     return api.json(req, Rows(found, views.member))
-
-
-def _chosen_members(expression: str, found: Sequence[Member]) -> Steps[list[Member]]:
-    wanted = yield from filter_in_steps(expression, _MemberRow)
-    rows = yield from mapped(
-        found, lambda row: _MemberRow(row.name, *row.address[:2], dict(row.tags), int(row.status))
-    )
-    return [found[at] for at in (yield from wanted.values_in_steps(dict(enumerate(rows))))]
 
 
 async def metrics(api: HttpApi, req: ApiRequest) -> Response:

@@ -26,7 +26,6 @@ from proconsul.domain.definitions import (
     UnknownIdError,
     validate_status,
 )
-from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.golang.decode import decode_service_definition
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.golang.parse import GoDecodeError, parse_json
@@ -42,8 +41,9 @@ from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.responses import JSON_HEAD
 from proconsul.net.http import Response
+from proconsul.rpc.filters import load_filter
 from proconsul.runtime.scheduler import run_steps
-from proconsul.util.steps import Steps, mapped
+from proconsul.util.steps import mapped
 
 log = logging.getLogger("proconsul.http")
 T = TypeVar("T", bound=GoStruct)
@@ -61,7 +61,7 @@ async def services(api: HttpApi, req: ApiRequest) -> Response:
 async def checks(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/checks"""
     found = dict(await api.agent.access.checks(api.token(req)))
-    found = await _filtered(api, req, found, HealthCheck, judged_by_rows=True)
+    found = await _filtered(api, req, found, HealthCheck, lenient=True)
     return api.json(req, Rows(found, json_view))
 
 
@@ -71,15 +71,11 @@ async def _filtered(
     found: dict[str, T],
     row: type[T],
     *,
-    judged_by_rows: bool = False,
+    lenient: bool = False,
 ) -> dict[str, T]:
     """Returns the entries of `found` that match `?filter=`."""
-
-    def steps() -> Steps[dict[str, T]]:
-        wanted = yield from filter_in_steps(req.first("filter"), row, judged_by_rows=judged_by_rows)
-        return (yield from wanted.values_in_steps(found))
-
-    return await run_steps(steps())
+    wanted = await load_filter(req.first("filter"), row, lenient=lenient)
+    return await run_steps(wanted.select_values(found))
 
 
 async def service(api: HttpApi, req: ApiRequest) -> Response:

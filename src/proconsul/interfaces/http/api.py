@@ -17,11 +17,14 @@ from msgspec.structs import replace
 
 from proconsul.agent.agent import Agent
 from proconsul.agent.cache_types import CacheType
-from proconsul.domain.acl.authorizers import UNPRIVILEGED_BYTES_MAX, require_for_large_request
-from proconsul.domain.decode_steps import ITEM_BYTES
+from proconsul.domain.acl.authorizers import (
+    UNPRIVILEGED_BYTES_MAX,
+    UNPRIVILEGED_VALUES_MAX,
+    require_for_large_request,
+)
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.golang.json import to_json
-from proconsul.domain.golang.parse import punctuation
+from proconsul.domain.golang.parse import estimate_values
 from proconsul.interfaces.http.compression import Compressor
 from proconsul.interfaces.http.cross_origin import READS_WITH_EFFECTS, refuse_cross_origin
 from proconsul.interfaces.http.errors import HttpError, method_not_allowed, translate
@@ -59,10 +62,11 @@ from proconsul.rpc.table import Cost, Method, QueryT, ResponseT
 from proconsul.runtime.budget import REQUESTS_BYTES_MAX, Account, ByteBudget, charge
 from proconsul.runtime.clients import caller, client, set_if_changed
 from proconsul.runtime.encoder import Chunks, Encoder
-from proconsul.runtime.scheduler import FairSemaphore, budget_s, checkpoint
+from proconsul.runtime.scheduler import FairSemaphore, budget_s
 from proconsul.runtime.single_flight import SingleFlight
 from proconsul.runtime.workers import compute
 from proconsul.util.errors import ProconsulError
+from proconsul.util.nesting import VALUE_BYTES, VALUES_MAX
 
 if TYPE_CHECKING:
     from proconsul.diagnostics.inventory.service_list import ServiceLists
@@ -74,7 +78,7 @@ T = TypeVar("T")
 HandlerResult: TypeAlias = Response | Coroutine[Any, Any, Response]
 Handler: TypeAlias = Callable[["HttpApi", ApiRequest], HandlerResult]
 
-INLINE_VALUES_MAX = 1024
+INLINE_VALUES_MAX = 3072
 """A body with this many values is decoded on the event loop, in a few milliseconds."""
 BODY_BYTES_MAX = 1 << 20
 """The largest body, except for keys, transactions and snapshots, which have their own limits."""
@@ -236,7 +240,9 @@ class HttpApi:
 
     async def decode(self, read: Callable[[bytes], T], body: bytes) -> T:
         """Returns or raises what the pure function `read` does. A large JSON body is read on a thread."""
-        is_small = len(body) <= UNPRIVILEGED_BYTES_MAX and punctuation(body)[1] <= INLINE_VALUES_MAX
+        is_small = (
+            len(body) <= UNPRIVILEGED_BYTES_MAX and estimate_values(body) <= INLINE_VALUES_MAX
+        )
         return read(body) if is_small else await compute(read, body)
 
     def json(
@@ -369,16 +375,10 @@ class HttpApi:
         body = req.request.body
         if route.pattern not in _OWN_LIMITS and (refusal := _body_too_large(len(body))) is not None:
             return refusal
-        if len(body) > UNPRIVILEGED_BYTES_MAX:
+        values = 0 if route.pattern == "/v1/kv/" else estimate_values(body)
+        if len(body) > UNPRIVILEGED_BYTES_MAX or values > UNPRIVILEGED_VALUES_MAX:
             require_for_large_request(await self.agent.access.authorizer(self.token(req)))
-            await checkpoint()  # merely copying such a body takes a millisecond
-        if route.pattern != "/v1/kv/":
-            _, values = punctuation(body)
-            charge(
-                ITEM_BYTES * min(2 * values, len(body) // 2)
-            )  # once as JSON, and once as structs
-            if len(body) > UNPRIVILEGED_BYTES_MAX:
-                await checkpoint()  # counting has taken as long as a slice
+        charge(2 * VALUE_BYTES * min(values, VALUES_MAX))  # once as JSON, and once as structs
         return await complete(route.handler(self, req))
 
     def _check(self, route: Route, path: str, request: Request) -> Response | None:

@@ -25,7 +25,6 @@ from proconsul.interfaces.http.options import wait_options
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
 from proconsul.net.http import Response
 from proconsul.rpc import methods
-from proconsul.runtime.scheduler import run_steps
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
 
@@ -160,7 +159,7 @@ async def event_fire(api: HttpApi, req: ApiRequest) -> Response:
         raw_payload=raw_bytes(req.request.body or None),
         version=VERSION_MAX,
     )
-    await run_steps(check_event(event))
+    check_event(event)
     request = EventFireRequest(
         datacenter=req.first("dc") or api.config.datacenter,
         name=event.name,

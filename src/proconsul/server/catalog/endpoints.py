@@ -12,11 +12,12 @@ from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.bounds import excess_in_lookups, excess_in_node
 from proconsul.domain.catalog import service_node
-from proconsul.domain.filters.filter import filter_in_steps
+from proconsul.domain.filters.filter import Filter
 from proconsul.domain.messages import MessageType
 from proconsul.domain.validate import wrong_uuid
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc import methods
+from proconsul.rpc.filters import load_filter
 from proconsul.rpc.methods import Empty
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.filtering import (
@@ -86,14 +87,14 @@ class Catalog:
 
     async def list_nodes(self, request: o.DCSpecificRequest, call: Call) -> c.IndexedNodes:
         authorizer = call.authorizer
+        wanted = await load_filter(request.filter, c.Node)
 
         def query() -> Steps[QueryResult[dict[str, Any]]]:
-            wanted = yield from filter_in_steps(request.filter, c.Node)
             index, rows, watch = self._context.store.catalog.nodes(
                 request.node_meta_filters, readable=authorizer.node_read_any()
             )
             rows = yield from chosen(rows, lambda row: authorizer.node_read(row.node))
-            rows = yield from wanted.rows_in_steps(rows)
+            rows = yield from wanted.select(rows)
             rows = near(self._context, request.source, rows, lambda row: row.node)
             return QueryResult(index, {"nodes": rows}, watch)
 
@@ -102,10 +103,11 @@ class Catalog:
 
     async def list_services(self, request: o.DCSpecificRequest, call: Call) -> c.IndexedServices:
         authorizer = call.authorizer
+        wanted = await load_filter(request.filter, c.ServiceNode)
 
         def query() -> Steps[QueryResult[dict[str, Any]]]:
             if request.filter:
-                return (yield from self._chosen_services(request, authorizer))
+                return (yield from self._chosen_services(request, wanted, authorizer))
             index, found, watch = yield from self._context.store.catalog.services(
                 request.node_meta_filters, readable=authorizer.service_read_any()
             )
@@ -116,10 +118,9 @@ class Catalog:
         return await scan(self._context, request, sharing, query, c.IndexedServices)
 
     def _chosen_services(
-        self, request: o.DCSpecificRequest, authorizer: Authorizer
+        self, request: o.DCSpecificRequest, wanted: Filter, authorizer: Authorizer
     ) -> Steps[QueryResult[dict[str, Any]]]:
         """Returns the services with an instance that matches the filter and whose node may be read."""
-        wanted = yield from filter_in_steps(request.filter, c.ServiceNode)
         index, dump, watch = yield from self._context.store.catalog.service_dump(
             readable=authorizer.service_read_any()
         )
@@ -127,7 +128,7 @@ class Catalog:
         meta = request.node_meta_filters
         dump = yield from chosen(dump, lambda row: has_meta(row.node.meta, meta))
         rows = yield from mapped(dump, lambda row: service_node(row.node, row.service))
-        rows = yield from wanted.rows_in_steps(rows)
+        rows = yield from wanted.select(rows)
         found = yield from tags_by_service((row.service_name, row.service_tags) for row in rows)
         return QueryResult(index, {"services": found}, watch)
 
@@ -152,9 +153,9 @@ class Catalog:
         authorizer = call.authorizer
         if request.connect and not authorizer.service_read(request.service_name):
             return c.IndexedServiceNodes()
+        wanted = await load_filter(request.filter, c.ServiceNode)
 
         def query() -> Steps[QueryResult[dict[str, Any]]]:
-            wanted = yield from filter_in_steps(request.filter, c.ServiceNode)
             catalog, name = self._context.store.catalog, request.service_name
             index, rows, watch = yield from catalog.service_nodes(
                 name and visible_name(name, authorizer, catalog.spellings),
@@ -172,7 +173,7 @@ class Catalog:
                         and sees_service(authorizer, row.service_name)
                     ),
                 )
-            rows = yield from wanted.rows_in_steps(rows)
+            rows = yield from wanted.select(rows)
             rows = near(self._context, request.source, rows, lambda row: row.node)
             return QueryResult(index, {"service_nodes": rows}, watch)
 
@@ -186,9 +187,9 @@ class Catalog:
         if not request.node:
             raise RequestError("Must provide node")
         authorizer = call.authorizer
+        wanted = await load_filter(request.filter, c.NodeService)
 
         def query() -> Steps[QueryResult[dict[str, Any]]]:
-            wanted = yield from filter_in_steps(request.filter, c.NodeService)
             index, found, watch = self._context.store.catalog.node_services(
                 request.node, authorizer.node_read
             )
@@ -197,7 +198,7 @@ class Catalog:
             allowed = yield from chosen(
                 (found.services or {}).values(), lambda row: sees_service(authorizer, row.service)
             )
-            services = yield from wanted.values_in_steps({row.id: row for row in allowed})
+            services = yield from wanted.select_values({row.id: row for row in allowed})
             return QueryResult(index, {"node_services": replace(found, services=services)}, watch)
 
         sharing = Sharing(self._reads, "NodeServices", authorizer)
@@ -209,9 +210,9 @@ class Catalog:
         if not request.node:
             raise RequestError("Must provide node")
         authorizer = call.authorizer
+        wanted = await load_filter(request.filter, c.NodeService)
 
         def query() -> Steps[QueryResult[dict[str, Any]]]:
-            wanted = yield from filter_in_steps(request.filter, c.NodeService)
             index, found, watch = self._context.store.catalog.node_services(
                 request.node, authorizer.node_read
             )
@@ -219,7 +220,7 @@ class Catalog:
                 return QueryResult(index, {"node_services": c.NodeServiceList()}, watch)
             services = (found.services or {}).values()
             allowed = yield from chosen(services, lambda row: sees_service(authorizer, row.service))
-            shown = yield from wanted.rows_in_steps(allowed)
+            shown = yield from wanted.select(allowed)
             # null if the node has no services, an empty list if all of them are hidden or filtered out
             some = shown if services or request.filter else None
             return QueryResult(index, {"node_services": c.NodeServiceList(found.node, some)}, watch)

@@ -8,9 +8,9 @@ from typing import Any
 from proconsul.domain import catalog as c
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.options import QuerySource
 from proconsul.rpc import methods
+from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.filtering import (
     allowed_instances,
@@ -44,12 +44,12 @@ class Health:
         source: QuerySource = _NOWHERE,
     ) -> c.IndexedHealthChecks:
         """Returns the checks from `query` that the caller may see and that match the filter."""
+        wanted = await load_filter(request.filter, c.HealthCheck)
 
         def shown() -> Steps[QueryResult[dict[str, Any]]]:
-            wanted = yield from filter_in_steps(request.filter, c.HealthCheck)
             index, rows, watch = query()
             rows = yield from chosen(rows, lambda row: sees_check(authorizer, row))
-            rows = yield from wanted.rows_in_steps(rows)
+            rows = yield from wanted.select(rows)
             rows = near(self._context, source, rows, lambda row: row.node)
             return QueryResult(index, {"health_checks": rows}, watch)
 
@@ -106,9 +106,9 @@ class Health:
             return c.IndexedCheckServiceNodes()
         tags = wanted_tags(request)
         meta = (request.node_meta_filters or {}).items()
+        wanted = await load_filter(request.filter, c.CheckServiceNode)
 
         def query() -> Steps[QueryResult[dict[str, Any]]]:
-            wanted = yield from filter_in_steps(request.filter, c.CheckServiceNode)
             store = self._context.store
             name = visible_name(request.service_name, authorizer, store.catalog.spellings)
             if request.ingress and not request.connect and not tags:
@@ -120,7 +120,7 @@ class Health:
             if meta:
                 rows = yield from chosen(rows, lambda row: meta <= (row.node.meta or {}).items())
             rows = yield from allowed_instances(rows, authorizer)
-            rows = yield from wanted.rows_in_steps(rows)
+            rows = yield from wanted.select(rows)
             rows = near(self._context, request.source, rows, lambda row: row.node.node)
             return QueryResult(index, {"nodes": rows}, watch)
 

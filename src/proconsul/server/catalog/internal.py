@@ -6,8 +6,8 @@ from typing import Any
 
 from proconsul.domain import catalog as c
 from proconsul.domain import options as o
-from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.rpc import methods
+from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.filtering import allowed_instances, visible_part
 from proconsul.server.context import ServerContext
@@ -34,17 +34,17 @@ class Internal:
         self, options: o.QueryOptions, node: str | None, call: Call
     ) -> c.IndexedNodeDump:
         authorizer = call.authorizer
+        # Consul's NodeInfo takes no filter.
+        wanted = await load_filter(options.filter if node is None else "", c.NodeInfo)
 
         def query() -> Steps[QueryResult[dict[str, Any]]]:
-            # Consul's NodeInfo takes no filter.
-            wanted = yield from filter_in_steps(options.filter if node is None else "", c.NodeInfo)
             index, rows, watch = self._context.store.catalog.node_dump(
                 node, readable=authorizer.node_read_any()
             )
             if not authorizer.is_unrestricted():
                 rows = yield from chosen(rows, lambda row: authorizer.node_read(row.node))
                 rows = yield from mapped(rows, lambda row: visible_part(row, authorizer))
-            rows = yield from wanted.rows_in_steps(rows)
+            rows = yield from wanted.select(rows)
             return QueryResult(index, {"dump": rows}, watch)
 
         sharing = Sharing(self._reads, "NodeDump" if node is None else "NodeInfo", authorizer)
@@ -53,9 +53,9 @@ class Internal:
     async def service_dump(self, request: o.ServiceDumpRequest, call: Call) -> c.ServiceDump:
         kind = request.service_kind if request.use_service_kind else None
         authorizer = call.authorizer
+        wanted = await load_filter(request.filter, c.CheckServiceNode)
 
         def query() -> Steps[QueryResult[dict[str, Any]]]:
-            wanted = yield from filter_in_steps(request.filter, c.CheckServiceNode)
             catalog, since = self._context.store.catalog, request.mesh_since
             readable = authorizer.node_read_any() and authorizer.service_read_any()
             if since is None:
@@ -63,7 +63,7 @@ class Internal:
             else:
                 index, rows, watch = yield from catalog.mesh_dump(readable=readable)
             rows = yield from allowed_instances(rows, authorizer)
-            rows = yield from wanted.rows_in_steps(rows)
+            rows = yield from wanted.select(rows)
             fields = {"nodes": rows} if since is None else self._changes(rows, since)
             return QueryResult(index, fields, watch)
 

@@ -16,11 +16,11 @@ from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.bounds import long_name
 from proconsul.domain.errors import PermissionDeniedError
-from proconsul.domain.filters.filter import filter_in_steps
 from proconsul.domain.intention_entries import source_id
 from proconsul.domain.messages import MessageType
 from proconsul.domain.session import id_problem
 from proconsul.rpc import methods
+from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore, run_steps
 from proconsul.server.config_entries.intentions import change_source
@@ -154,16 +154,14 @@ class Intentions:
 
     async def list(self, request: o.DCSpecificRequest, call: Call) -> ixn.IndexedIntentions:
         authorizer = call.authorizer
+        wanted = await load_filter(request.filter, ixn.Intention)
 
         def query() -> Steps[QueryResult[dict[str, Any]]]:
-            wanted = yield from filter_in_steps(request.filter, ixn.Intention)
             index, found, watch = yield from self._context.store.intentions.all()
             shown = yield from chosen(
                 found.all, lambda intention: ixn.can_read(intention, authorizer)
             )
-            return QueryResult(
-                index, {"intentions": (yield from wanted.rows_in_steps(shown))}, watch
-            )
+            return QueryResult(index, {"intentions": (yield from wanted.select(shown))}, watch)
 
         def stored() -> Steps[QueryResult[dict[str, Any]]]:
             index, found, watch = self._context.store.intentions.stored()

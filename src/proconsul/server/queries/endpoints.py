@@ -20,7 +20,7 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.query_template import compile_template
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.runtime.scheduler import FairSemaphore, run_steps
+from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.server.context import ServerContext
 from proconsul.server.queries.execution import Execution, QueryNotFoundError
 from proconsul.server.query_cache import QueryCache
@@ -109,8 +109,8 @@ class PreparedQueries:
     async def _check_template(self, query: q.PreparedQuery) -> None:
         """Refuses templates that no server accepts, and those that this server could not execute."""
         try:
-            template = await run_steps(compile_template(query))
-            await run_steps(template.render(query.name))
+            template = compile_template(query)
+            template.render(query.name)
         except DomainError as error:
             raise RequestError(f"failed compiling template: {error}") from error
 

@@ -53,7 +53,7 @@ class Execution:
         """Returns the query for an ID or a name, with its template filled in. Raises `DomainError`."""
         await self._consistent(request)
         queries = self._context.store.queries
-        found = await run_steps(queries.resolve(request.query_id_or_name, request.agent.segment))
+        found = queries.resolve(request.query_id_or_name, request.agent.segment)
         if found is None:
             raise QueryNotFoundError
         return found

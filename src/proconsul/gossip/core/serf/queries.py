@@ -8,13 +8,12 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct, field
 
-from proconsul.domain.regexps.regexps import RegexpError, matching
+from proconsul.domain.regexp import RegexpError, compile_regexp
 from proconsul.gossip.core.serf.config import SerfError
 from proconsul.gossip.core.serf.events import QueryDone, QueryEvent, QueryReply
 from proconsul.gossip.core.serf.lamport import LamportClock, RecentRing
 from proconsul.gossip.core.serf.member import MemberStatus
 from proconsul.util.errors import WireError
-from proconsul.util.steps import Effort
 from proconsul.wire import serf as wire
 from proconsul.wire.serf_decode import decode_filter
 
@@ -25,8 +24,9 @@ _NS: Final = 1_000_000_000
 _TIMEOUT_S_MAX: Final = 3600.0
 _RELAY_FACTOR_MAX: Final = 5
 """The highest value that Consul allows. Each relay costs this node a packet."""
-_FILTER_UNITS_MAX: Final = 12_000
-"""The limit for the `Effort` of all filters of one query together."""
+_FILTERS_SIZE_MAX: Final = 512
+_FILTERS_COST_MAX: Final = 100_000
+"""The regular expressions of one query share these limits evenly: about a millisecond each."""
 
 
 class QueryParams(Struct, frozen=True, kw_only=True):
@@ -210,7 +210,6 @@ class Queries:
             node.send(member.name, member.address, message)
 
     def _matches_filters(self, filters: tuple[bytes, ...]) -> bool:
-        effort = Effort(_FILTER_UNITS_MAX)
         for raw in filters:
             try:
                 condition = decode_filter(raw)
@@ -222,13 +221,14 @@ class Queries:
                     if self._config.node_name not in names:
                         return False
                 case wire.TagFilter(tag, expression):
-                    if not self._tag_matches(tag, expression, effort):
+                    if not self._tag_matches(tag, expression, len(filters)):
                         return False
         return True
 
-    def _tag_matches(self, tag: str, expression: str, effort: Effort) -> bool:
+    def _tag_matches(self, tag: str, expression: str, shares: int) -> bool:
         try:
-            return bool(matching(expression, (self._node.tags.get(tag, ""),), effort))
+            regexp = compile_regexp(expression, max(_FILTERS_SIZE_MAX // shares, 1))
+            return bool(regexp.select([self._node.tags.get(tag, "")], _FILTERS_COST_MAX // shares))
         except RegexpError as error:
             self._node.log.warning("failed to compile filter regex: %s", error)
             return False
