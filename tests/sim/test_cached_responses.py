@@ -130,14 +130,14 @@ class World(HttpInMemory):
 
 
 def _shown(answer: Response) -> tuple[int, bytes, bytes]:
-    return answer.status, answer.head, b"".join(answer.portions) or answer.body
+    return answer.status, answer.head, b"".join(answer.chunks) or answer.body
 
 
 async def _read(world: World, path: str, token: str) -> int:
     """Reads a few times, and compares each cached response. Returns how many there were."""
     recalled = 0
     for _ in range(3):
-        answer = world.recall(path, token)
+        answer = world.lookup(path, token)
         if answer is None:
             await world.ask(path, token)
             continue

@@ -30,7 +30,7 @@ from proconsul.server.queries.endpoints import prepared_queries
 
 
 class HttpInMemory:
-    """`ask` answers in the ordinary way, `recall` from memory. This is also the forwarder's `Forwarding`."""
+    """`ask` answers in the ordinary way, `lookup` from memory. This is also the forwarder's `Forwarding`."""
 
     def __init__(
         self, *, acls: bool = False, bytes_max: int = BYTES_MAX, has_all_reads: bool = False
@@ -74,7 +74,7 @@ class HttpInMemory:
         )  # fmt: skip
         config = HttpApiConfig("dc1", "n1", lambda: self.default_token, acls_enabled=acls)
         self._api = build_api(agent, config)
-        self.remembered = ResponseCache(self._api, agent, lambda: self.default_token, bytes_max)
+        self.cache = ResponseCache(self._api, agent, lambda: self.default_token, bytes_max)
 
     def _add_other_subjects(self) -> None:
         context = self.context
@@ -118,14 +118,14 @@ class HttpInMemory:
     def received(path: str, token: str = "") -> bytes:
         return f"GET {path} HTTP/1.1\r\nX-Consul-Token: {token}\r\n\r\n".encode()
 
-    def recall(self, path: str, token: str = "") -> Response | None:
+    def lookup(self, path: str, token: str = "") -> Response | None:
         data = self.received(path, token)
-        return self.remembered.recall({data: ["a connection"]}).get(data)
+        return self.cache.lookup({data: ["a connection"]}).get(data)
 
     async def ask(self, path: str, token: str = "", *, is_stored: bool = True) -> Response:
         """Answers in the ordinary way. With `is_stored`, the answer may be remembered."""
         request = Request("GET", path.encode(), ("127.0.0.1", 5))
         request.headers = {b"x-consul-token": token.encode()}
         request.received = self.received(path, token) if is_stored else b""
-        answer = self.remembered(request)
+        answer = self.cache(request)
         return answer if isinstance(answer, Response) else await answer

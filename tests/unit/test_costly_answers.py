@@ -82,7 +82,7 @@ def test_a_long_discovery_chain_is_encoded_in_portions() -> None:
     async def ask() -> tuple[bytes, ...]:
         server = HttpInMemory()
         server._api.agent.try_rpc = Mock(return_value=DiscoveryChainResponse(chain=chain))  # type: ignore[method-assign]
-        return (await server.ask("/v1/discovery-chain/s")).portions
+        return (await server.ask("/v1/discovery-chain/s")).chunks
 
     assert b"".join(asyncio.run(ask())) == to_json({"Chain": json_view(chain)})
 

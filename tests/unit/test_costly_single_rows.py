@@ -43,8 +43,8 @@ def test_an_agent_shows_a_heavy_proxy_in_portions(proxy: c.ConnectProxyConfig) -
     agent.local.add_service(replace(WEB, proxy=proxy))
     expected = to_json(views.agent_service(agent.local.service("web")))
     for path in ("services", "health/service/id/web", "health/service/name/web"):
-        assert expected in b"".join(get(api, f"/v1/agent/{path}").portions)
-    shown = json.loads(b"".join(get(api, "/v1/agent/service/web").portions))
+        assert expected in b"".join(get(api, f"/v1/agent/{path}").chunks)
+    shown = json.loads(b"".join(get(api, "/v1/agent/service/web").chunks))
     assert shown.pop("ContentHash") == hashlib.sha256(expected).hexdigest()[:16]
     assert shown == json.loads(expected)
 
@@ -53,7 +53,7 @@ def test_long_roots_are_shown_in_portions() -> None:
     api, agent = make()
     roots = [ca.CARoot(id=str(number), root_cert=LONG) for number in range(8)]
     agent.answers[methods.CONNECT_CA_ROOTS] = ca.IndexedCARoots(roots=roots)
-    shown = json.loads(b"".join(get(api, "/v1/connect/ca/roots").portions))
+    shown = json.loads(b"".join(get(api, "/v1/connect/ca/roots").chunks))
     assert [root["RootCert"] for root in shown["Roots"]] == [LONG] * 8
 
 

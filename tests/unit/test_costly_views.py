@@ -47,7 +47,7 @@ def read(agent: Any, path: str) -> tuple[int, Any]:
     asyncio.run(ask())  # loads the modules of the route
     api = build_api(agent, api.config)
     most = asyncio.run(lines.busiest_turn(ask()))
-    return most, json.loads(answers[-1].body + b"".join(answers[-1].portions))
+    return most, json.loads(answers[-1].body + b"".join(answers[-1].chunks))
 
 
 def test_passing_instances_are_chosen_by_the_number_of_their_checks() -> None:

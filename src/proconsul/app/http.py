@@ -38,13 +38,13 @@ class HttpInterface:
         self._watches: Watches | None = None
         self._is_reload = False
         acls = config.acl.enabled
-        remembered = ResponseCache(api, agent, lambda: agent.tokens.default if acls else "")
+        cache = ResponseCache(api, agent, lambda: agent.tokens.default if acls else "")
         self._server = HttpServer(
-            remembered,
+            cache,
             admit=api.admit,
             spools=api.spools,
-            is_vetted=api.is_known_to_restore,
-            repeatable=remembered,
+            is_authorized=api.is_known_to_restore,
+            batch_policy=cache,
             metrics=agent.metrics,
             limits=_limits(config),
         )

@@ -203,7 +203,7 @@ def _convert_long(watch: Watch | None, chunks: Sequence[bytes]) -> tuple[bytes, 
 
 async def _news(progress: Progress, response: Response) -> bytes | None:
     """Returns the JSON for the handler, or None if nothing has changed."""
-    watch, portions, index = progress.watch, response.portions, _index(response)
+    watch, portions, index = progress.watch, response.chunks, _index(response)
     # Handlers get the answer about services as it is, unless `-dev` has indented it.
     is_final = watch.type == "services" and portions and not portions[0].startswith(b"{\n")
     if is_final or (portions and watch.type in LIST_TYPES):

@@ -1,6 +1,6 @@
 """Blocking queries: a read that waits until the index exceeds the caller's, or until a time limit.
 
-Follows Consul's `blockingQuery` (agent/consul/rpc.go): the index of an answer is never 0, and the
+Follows Consul's `blockingQuery` (agent/consul/rpc.go): the index of a response is never 0, and the
 server limits the wait. Up to 1/16 of jitter is added, so that many clients do not return at the same
 moment. Queries that one change wakes together are answered a few at a time.
 
@@ -29,7 +29,7 @@ keeps a caller that never lowers its index from spinning."""
 
 
 class Watch(Protocol):
-    """Calls back once, after a commit that may change the answer."""
+    """Calls back once, after a commit that may change the response."""
 
     @property
     def generation(self) -> int:
@@ -42,7 +42,7 @@ class Watch(Protocol):
 
 Query = Callable[[], Awaitable[tuple[int, T, Watch]]]
 """Evaluates to (index, value, watch), for the state when it is awaited or a later one. Callers with the
-same question may get the same objects until the next commit."""
+same query may get the same objects until the next commit."""
 
 
 class BlockingLimits(Struct, frozen=True):

@@ -1,6 +1,6 @@
-"""What an answer follows from, so that it can be given again as long as all of that is unchanged.
+"""The dependencies of a cached response. It stays valid for as long as they are unchanged.
 
-A caller that wants to repeat answers runs a request within `collecting`. The endpoints' reads and
+A caller that wants to repeat responses runs a request within `collecting`. The endpoints' reads and
 `Forwarder.try_call` then note what they used. Later, `Forwarder.still_holds` and the watch compare it
 with the present.
 This is not for blocking queries, which wait for a change (`rpc.blocking`).
@@ -19,7 +19,7 @@ from proconsul.state.watch import Watch
 
 
 class Dependencies:
-    """The call behind an answer, the rights of its token, and the watch of its query."""
+    """The call behind a response, the permissions of its token, and the watch of its query."""
 
     __slots__ = (
         "_calls", "_watches", "authorizer", "index", "is_open", "method", "request", "watch",
@@ -30,16 +30,17 @@ class Dependencies:
     authorizer: Authorizer
     watch: Watch
     index: int | None
-    """The index of the answer; None if it also depends on rows that the watch does not know."""
+    """The index of the response; None if it also depends on rows that the watch does not know."""
 
     def __init__(self) -> None:
         self._calls = self._watches = 0
         self.is_open = True
-        """False once the answer is made. Tasks that the request has started still have these grounds."""
+        """False once the response is made. Tasks that the request has started still have these
+        dependencies."""
 
     @property
     def are_complete(self) -> bool:
-        """True if the answer follows from exactly one call with one query."""
+        """True if the response follows from exactly one call with one query."""
         return self._calls == self._watches == 1
 
     @property
@@ -50,7 +51,7 @@ class Dependencies:
         return self.method.name, datacenter, request.allow_stale, request.token, id(self.authorizer)
 
     def read(self, watch: Watch, index: int | None) -> None:
-        """Notes the watch of a query and the index of its answer."""
+        """Notes the watch of a query and the index of its response."""
         self._watches += 1
         self.watch, self.index = watch, index
 
@@ -64,14 +65,14 @@ _current: ContextVar[Dependencies | None] = ContextVar("grounds", default=None)
 
 
 def current() -> Dependencies | None:
-    """Returns the grounds to complete, or None if nobody collects them."""
+    """Returns the dependencies to complete, or None if nobody collects them."""
     dependencies = _current.get()
     return dependencies if dependencies is not None and dependencies.is_open else None
 
 
 @contextmanager
 def collecting() -> Iterator[Dependencies]:
-    """Yields the grounds of the request that is answered in the meantime."""
+    """Yields the dependencies of the request that is answered in the meantime."""
     dependencies = Dependencies()
     before = _current.set(dependencies)
     try:

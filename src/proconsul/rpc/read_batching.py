@@ -1,8 +1,8 @@
-"""Sends equal reads to the leader, or to another datacenter, as one request.
+"""Batches equal reads to the leader, or to another datacenter, into one request.
 
-While a read is under way, equal ones wait for its end and then share the next request. **All of them arrived
-before it was sent**, so that their answer is as new as if each had sent its own. `consistent` reads need
-that. A read that finds no equal one under way is sent at once.
+While a read is in flight, equal ones wait for its end and then share the next request. **All of them arrived
+before it was sent**, so that their response is as new as if each had sent its own. `consistent` reads need
+that. A read that finds no equal one in flight is sent immediately.
 """
 
 from __future__ import annotations
@@ -14,66 +14,68 @@ from typing import TypeAlias
 from proconsul.runtime.clients import BusyError
 from proconsul.util.errors import ProconsulError
 
-PATIENCE_S = 0.01
-"""How long reads wait for the end of an earlier one. A slow answer does not hold up all that follow."""
+BATCH_S = 0.01
+"""How long reads wait for the end of an earlier one. A slow response does not hold up all that follow."""
 
 Key: TypeAlias = tuple[str, bytes]
 """The method and the encoded request, which includes the token and the datacenter."""
 
 
 class ReadBatcher:
-    """The reads that are under way to other servers, and those that wait to be sent."""
+    """The reads that are in flight to other servers, and those that wait to be sent."""
 
     def __init__(self) -> None:
-        self._under_way: dict[Key, asyncio.Future[None]] = {}
+        self._in_flight: dict[Key, asyncio.Future[None]] = {}
         """For the latest request: done once the next one may be sent. Only its sender waits for that."""
         self._next: dict[Key, list[asyncio.Future[bytes | None]]] = {}
         """Callers that share the next request, besides its sender."""
 
     async def read(self, key: Key, send: Callable[[], Awaitable[bytes]]) -> bytes:
-        """Returns what `send()` returns, or the answer to an equal request that was sent after this call.
+        """Returns what `send()` returns, or the response to an equal request that was sent after this call.
 
         Raises the errors of `send()`.
         """
         while (others := self._next.get(key)) is not None:
             mine: asyncio.Future[bytes | None] = asyncio.get_running_loop().create_future()
             others.append(mine)
-            if (answer := await mine) is not None:
-                return answer
+            if (response := await mine) is not None:
+                return response
         return await self._send(key, send)
 
     async def _send(self, key: Key, send: Callable[[], Awaitable[bytes]]) -> bytes:
         loop = asyncio.get_running_loop()
         over: asyncio.Future[None] = loop.create_future()
         others: list[asyncio.Future[bytes | None]] = []
-        answer: bytes | None = None
+        response: bytes | None = None
         failure: Exception | None = None
         try:
-            earlier = self._under_way.get(key)
+            earlier = self._in_flight.get(key)
             if earlier is not None and not earlier.done():
                 await self._gather(key, others, earlier)
-            self._under_way[key] = over
-            answer = await send()
-            return answer
-        except BusyError:  # the sender's client has no room for the answer, but the others may have
+            self._in_flight[key] = over
+            response = await send()
+            return response
+        except (
+            BusyError
+        ):  # the sender's client has no capacity for the response, but the others may have
             raise
         except (ProconsulError, TimeoutError) as error:
             failure = error
             raise
         finally:
-            if self._under_way.get(key) is over:
-                del self._under_way[key]
+            if self._in_flight.get(key) is over:
+                del self._in_flight[key]
             _end(over)
             if others:
-                # One turn later, so that the next request is on its way before they continue.
-                loop.call_soon(_settle, others, answer, failure)
+                # One loop iteration later, so that the next request is on its way before they continue.
+                loop.call_soon(_settle, others, response, failure)
 
     async def _gather(
         self, key: Key, others: list[asyncio.Future[bytes | None]], earlier: asyncio.Future[None]
     ) -> None:
         """Lets equal reads join until the earlier request is over, or has taken too long."""
         self._next[key] = others
-        timer = asyncio.get_running_loop().call_later(PATIENCE_S, _end, earlier)
+        timer = asyncio.get_running_loop().call_later(BATCH_S, _end, earlier)
         try:
             await earlier
         finally:
@@ -87,7 +89,7 @@ def _end(over: asyncio.Future[None]) -> None:
 
 
 def _settle(
-    callers: list[asyncio.Future[bytes | None]], answer: bytes | None, failure: Exception | None
+    callers: list[asyncio.Future[bytes | None]], response: bytes | None, failure: Exception | None
 ) -> None:
     """Gives all callers the result. If there is none, the sender gave up, and they try again."""
     for caller in callers:
@@ -96,4 +98,4 @@ def _settle(
         if failure is not None:
             caller.set_exception(failure)
         else:
-            caller.set_result(answer)
+            caller.set_result(response)

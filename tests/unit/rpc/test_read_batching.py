@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from proconsul.rpc import methods
-from proconsul.rpc.read_batching import PATIENCE_S, ReadBatcher
+from proconsul.rpc.read_batching import BATCH_S, ReadBatcher
 from proconsul.testing import virtual_time
 from proconsul.util.errors import RemoteError
 
@@ -44,7 +44,7 @@ def _run(test: Callable[[_Leader], Awaitable[None]]) -> None:
     virtual_time.run(main())
 
 
-def test_reads_that_arrive_while_one_is_under_way_share_the_next_request() -> None:
+def test_reads_that_arrive_while_one_is_in_flight_share_the_next_request() -> None:
     async def test(leader: _Leader) -> None:
         first = leader.read()
         await _settled()
@@ -54,14 +54,14 @@ def test_reads_that_arrive_while_one_is_under_way_share_the_next_request() -> No
         leader.sent[0].set_result(None)
         await _settled()
         assert len(leader.sent) == 2
-        after = leader.read()  # the second request has been sent, so its answer may be too old
+        after = leader.read()  # the second request has been sent, so its response may be too old
         await _settled()
         leader.sent[1].set_result(None)
         await _settled()
         leader.sent[2].set_result(None)
         answers = await asyncio.gather(first, *later, after)
         assert answers == [b"0", b"1", b"1", b"1", b"2"]
-        assert not leader.calls._under_way
+        assert not leader.calls._in_flight
         assert not leader.calls._next
 
     _run(test)
@@ -83,12 +83,12 @@ def test_different_reads_do_not_wait_for_each_other() -> None:
     _run(test)
 
 
-def test_a_slow_answer_does_not_hold_up_later_reads() -> None:
+def test_a_slow_response_does_not_hold_up_later_reads() -> None:
     async def test(leader: _Leader) -> None:
         slow = leader.read()
         await _settled()
         later = [leader.read() for _ in range(2)]
-        await asyncio.sleep(PATIENCE_S * 1.5)
+        await asyncio.sleep(BATCH_S * 1.5)
         leader.sent[1].set_result(None)
         assert await asyncio.gather(*later) == [b"1", b"1"]
         assert not slow.done()
@@ -122,7 +122,7 @@ def test_the_others_continue_if_the_sender_of_their_request_is_cancelled(was_sen
     _run(test)
 
 
-def test_an_error_is_the_answer_to_all_who_share_the_request() -> None:
+def test_an_error_is_the_response_to_all_who_share_the_request() -> None:
     async def test(leader: _Leader) -> None:
         first = leader.read()
         await _settled()

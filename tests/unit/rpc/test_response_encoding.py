@@ -1,4 +1,4 @@
-"""Long answers are the same bytes, whether they are encoded at once or in steps."""
+"""Long responses are the same bytes, whether they are encoded at once or in steps."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def test_rows_within_rows_survive_a_round_trip(answer: Any) -> None:
     assert decode_large(data, type(answer)) == answer
 
 
-def test_an_answer_may_be_deeper_than_a_request() -> None:
+def test_a_response_may_be_deeper_than_a_request() -> None:
     settings: dict[str, Any] = {"text": "x" * 100_000}
     for _ in range(60):
         settings = {"inner": settings}

@@ -26,7 +26,7 @@ from proconsul.util.steps import Steps
 
 
 class World:
-    """A server with a state; counts evaluations, each of which takes `steps` turns of the loop."""
+    """A server with a state; counts evaluations, each of which takes `steps` loop iterations."""
 
     def __init__(self, steps: int = 0) -> None:
         self.fsm, self.everyone = Fsm(), AllowAll()
@@ -55,7 +55,7 @@ class World:
         return (await reading).value["rows"]
 
 
-def test_who_asks_the_same_gets_the_same_object() -> None:
+def test_a_caller_that_queries_the_same_gets_the_same_object() -> None:
     async def run() -> None:
         world = World()
         first = await world.ask()
@@ -65,7 +65,7 @@ def test_who_asks_the_same_gets_the_same_object() -> None:
     asyncio.run(run())
 
 
-def test_what_differs_is_another_question() -> None:
+def test_what_differs_is_another_query() -> None:
     async def run() -> None:
         world, other = World(), AllowAll()
         for _ in range(2):
@@ -92,7 +92,7 @@ def test_a_commit_ends_what_was_shared() -> None:
     asyncio.run(run())
 
 
-def test_who_asks_while_an_evaluation_is_in_flight_waits_for_it() -> None:
+def test_a_caller_that_queries_while_an_evaluation_is_in_flight_waits_for_it() -> None:
     async def run() -> None:
         world = World(steps=10)
         answers = await asyncio.gather(*(world.ask() for _ in range(100)))
@@ -102,7 +102,7 @@ def test_who_asks_while_an_evaluation_is_in_flight_waits_for_it() -> None:
     asyncio.run(run())
 
 
-def test_who_asks_after_a_commit_does_not_get_what_began_before_it() -> None:
+def test_a_caller_that_queries_after_a_commit_does_not_get_what_began_before_it() -> None:
     async def run() -> None:
         world = World(steps=1000)
         first = asyncio.create_task(world.ask())
@@ -146,8 +146,8 @@ def test_memory_is_bounded() -> None:
     asyncio.run(run())
 
 
-def test_answers_with_many_rows_are_not_all_kept() -> None:
-    """Each of 512 different questions for 50,000 keys would have a list of its own."""
+def test_responses_with_many_rows_are_not_all_kept() -> None:
+    """Each of 512 different queries for 50,000 keys would have a list of its own."""
 
     async def run() -> None:
         world = World()
@@ -164,7 +164,7 @@ def test_answers_with_many_rows_are_not_all_kept() -> None:
     asyncio.run(run())
 
 
-def test_a_question_with_very_many_items_is_neither_compared_nor_kept() -> None:
+def test_a_query_with_very_many_items_is_neither_compared_nor_kept() -> None:
     async def run() -> None:
         world = World()
         await world.ask(service_tags=["a"] * (REQUEST_BYTES_MAX))

@@ -35,26 +35,28 @@ def meta_flag(noun: str) -> Flag:
 
 def link_flags(noun: str, *, roles: bool) -> tuple[Flag, ...]:
     """Returns the flags for policies, roles and identities of a token or role."""
-    repeatable = "May be specified multiple times"
+    batch_policy = "May be specified multiple times"
     kinds = ("policy", "role") if roles else ("policy",)
     links = [
         flag
         for kind in kinds
         for flag in (
-            strings_flag(f"{kind}-id", f"ID of a {kind} to use for this {noun}. {repeatable}"),
-            strings_flag(f"{kind}-name", f"Name of a {kind} to use for this {noun}. {repeatable}"),
+            strings_flag(f"{kind}-id", f"ID of a {kind} to use for this {noun}. {batch_policy}"),
+            strings_flag(
+                f"{kind}-name", f"Name of a {kind} to use for this {noun}. {batch_policy}"
+            ),
         )
     ]
     return (
         *links,
         strings_flag(
             "service-identity",
-            f"Name of a service identity to use for this {noun}. {repeatable}. Format is the SERVICENAME"
+            f"Name of a service identity to use for this {noun}. {batch_policy}. Format is the SERVICENAME"
             " or SERVICENAME:DATACENTER1,DATACENTER2,...",
         ),
         strings_flag(
             "node-identity",
-            f"Name of a node identity to use for this {noun}. {repeatable}. Format is"
+            f"Name of a node identity to use for this {noun}. {batch_policy}. Format is"
             " NODENAME:DATACENTER",
         ),
     )

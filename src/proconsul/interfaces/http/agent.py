@@ -19,10 +19,10 @@ from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.query import LIST_CHARS_MAX, ApiRequest, parse_bool
-from proconsul.interfaces.http.responses import text_answer
+from proconsul.interfaces.http.responses import text_response
 from proconsul.net.http import Response
 from proconsul.rpc.filters import load_filter
-from proconsul.runtime.scheduler import checkpoint, run_steps
+from proconsul.runtime.scheduler import run_steps
 from proconsul.telemetry.logs import Monitor, is_level
 from proconsul.telemetry.metrics import PROMETHEUS_CONTENT_TYPE
 from proconsul.util.goquote import go_quote
@@ -33,7 +33,7 @@ UNKNOWN_DATE = "1970-01-01T00:00:01Z"
 
 
 class _MemberRow(GoStruct, frozen=True, gc=False):
-    """The fields of a member that `?filter=` can test. They are the ones that the answer shows."""
+    """The fields of a member that `?filter=` can test. They are the ones that the response shows."""
 
     name: str
     addr: str
@@ -89,7 +89,7 @@ async def metrics(api: HttpApi, req: ApiRequest) -> Response:
         return api.json(req, summary | lists)
     if api.config.prometheus_retention_s <= 0:
         reason = "Prometheus is not enabled since its retention time is not positive"
-        return text_answer(415, reason)
+        return text_response(415, reason)
     head = f"Content-Type: {PROMETHEUS_CONTENT_TYPE}\r\n".encode()
     series = await run_steps(api.agent.metrics.prometheus_steps())
     return Response(200, "".join(series).encode("utf-8", "replace"), head)
@@ -99,7 +99,7 @@ def _wants_prometheus(req: ApiRequest) -> bool:
     if req.first("format") == "prometheus":
         return True
     for part in req.request.header(b"accept")[:LIST_CHARS_MAX].split(","):
-        mime, *parameters = (piece.strip() for piece in part.split(";"))
+        mime, *parameters = (item.strip() for item in part.split(";"))
         if mime.lower() == "application/openmetrics-text":
             return True
         if mime.lower() == "text/plain" and parameters[:1] == ["version=0.4.0"]:
@@ -220,7 +220,6 @@ async def _lines(
         while True:
             await more.wait()
             more.clear()
-            await checkpoint()  # one line wakes all monitors
             try:
                 if not await permitted():
                     return

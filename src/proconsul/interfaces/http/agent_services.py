@@ -79,7 +79,7 @@ async def _filtered(
 
 
 async def service(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/agent/service/:id, which blocks by the hash of its answer and not by index."""
+    """GET /v1/agent/service/:id, which blocks by the hash of its response and not by index."""
     wait_s = req.duration_ns("wait", "Invalid wait time") / 1e9
     hash_, token = req.first("hash"), api.token(req)
     wait_s = min(wait_s, HASH_WAIT_S_MAX) if wait_s > 0 else HASH_WAIT_S_MAX

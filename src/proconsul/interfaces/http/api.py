@@ -46,14 +46,14 @@ from proconsul.interfaces.http.query import (
 )
 from proconsul.interfaces.http.request_log import FailedRequest
 from proconsul.interfaces.http.responses import (
+    FAILED_QUERY_HEAD,
     JSON_HEAD,
-    NO_ANSWER_HEAD,
     VARY_HEAD,
     accepts_gzip,
     cache_key,
     meta_head,
     redirect,
-    text_answer,
+    text_response,
 )
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Request, Response
@@ -83,7 +83,7 @@ INLINE_VALUES_MAX = 3072
 BODY_BYTES_MAX = 1 << 20
 """The largest body, except for keys, transactions and snapshots, which have their own limits."""
 INVENTORIES_MAX = 2
-"""How many requests may hold the catalogs of all datacenters in memory at once."""
+"""How many requests may hold the catalogs of all datacenters in memory concurrently."""
 _SPOOLED = b"/v1/snapshot"
 _TRANSACTION = b"/v1/txn"
 _OWN_LIMITS = frozenset({"/v1/kv/", "/v1/txn", "/v1/snapshot"})
@@ -155,17 +155,17 @@ class HttpApi:
             if (pattern := self._patterns.find(path, request)) is None:
                 return self._outside(path, query, request)
         except HttpError as error:
-            return text_answer(error.status, error.text, error.head)
+            return text_response(error.status, error.text, error.head)
         route = self._routes[pattern]
         try:
-            answer = self._ask(route, path, query, request)
-        except Exception as error:  # noqa: BLE001 - the edge where all errors become answers
-            answer = self._failed(request, error, route)
-        if not isinstance(answer, Response) or isinstance(answer, _PendingResponse):
-            return self._finish_later(answer, request, route, started)
-        if not self._finish(answer, request, route, started):
-            return self._compressor.compress_long(answer)
-        return answer
+            result = self._handle(route, path, query, request)
+        except Exception as error:  # noqa: BLE001 - the edge where all errors become responses
+            result = self._failed(request, error, route)
+        if not isinstance(result, Response) or isinstance(result, _PendingResponse):
+            return self._finish_later(result, request, route, started)
+        if not self._finish(result, request, route, started):
+            return self._compressor.compress_long(result)
+        return result
 
     def admit(self, request: Request) -> Response | None:
         """Returns a refusal if the body should not even be sent, or None.
@@ -187,7 +187,7 @@ class HttpApi:
         return refusal
 
     def _admit_spooled(self, request: Request) -> Response | None:
-        """Refuses snapshots of clients that may not restore them, as there is room for only a few."""
+        """Refuses snapshots of clients that may not restore them, as there is capacity for only a few."""
         try:
             path, query = self._path(request)
             if path in self._routes and (refusal := self._check(self._routes[path], path, request)):
@@ -197,7 +197,7 @@ class HttpApi:
                 raise PermissionDeniedError
         except ProconsulError as error:
             found = translate(error)
-            return text_answer(found.status, found.text, self._route_head + found.head)
+            return text_response(found.status, found.text, self._route_head + found.head)
         return None
 
     def is_known_to_restore(self, request: Request) -> bool:
@@ -267,7 +267,7 @@ class HttpApi:
         if isinstance(body, bytes):
             return Response(status, body, head)
         if isinstance(body, tuple):
-            return Response(status, head=head, portions=body)
+            return Response(status, head=head, chunks=body)
         return _PendingResponse(status, head, body)
 
     def query(
@@ -279,10 +279,10 @@ class HttpApi:
         heed_max_stale: bool = True,
         cache: CacheType[QueryT, ResponseT] | None = None,
     ) -> HandlerResult:
-        """Calls `method` and renders the result, at once if the agent can answer at once.
+        """Calls `method` and renders the result, synchronously if the agent need not wait.
 
-        With `heed_max_stale`, an answer older than `max_stale` is fetched again from the leader.
-        With `cache`, the answer may come from the agent's cache if the request asks for that.
+        With `heed_max_stale`, a response older than `max_stale` is fetched again from the leader.
+        With `cache`, the response may come from the agent's cache if the request asks for that.
         """
         if cache is not None and self.may_use_cache(request):
             return self.cached(cache, request, render)
@@ -301,7 +301,7 @@ class HttpApi:
         request: QueryT,
         render: Callable[[ResponseT], Response],
     ) -> Response:
-        """Renders an answer from the agent's cache. Headers tell its age and whether it was a hit."""
+        """Renders a response from the agent's cache. Headers tell its age and whether it was a hit."""
         out, meta = await self.agent.cache.get(kind, request)
         if _too_stale(request, out):
             out = await self.agent.rpc(
@@ -350,10 +350,10 @@ class HttpApi:
         if path == "/" and self.config.console_path:
             return redirect(self.config.console_path, b"", request)
         if path == "/":
-            return text_answer(200, "Consul Agent")
-        return text_answer(404, "")
+            return text_response(200, "Consul Agent")
+        return text_response(404, "")
 
-    def _ask(self, route: Route, path: str, query: bytes, request: Request) -> HandlerResult:
+    def _handle(self, route: Route, path: str, query: bytes, request: Request) -> HandlerResult:
         params = parse_params(query)
         if (refusal := self._check(route, path, request)) is not None:
             return refusal
@@ -367,10 +367,10 @@ class HttpApi:
         set_if_changed(client, caller(request.peer[0], token, acls=acls))
         set_if_changed(budget_s, route.cost.computing_s)
         if len(request.body) > COUNTED_BYTES_MIN:
-            return self._ask_large(route, req)
+            return self._handle_large(route, req)
         return route.handler(self, req)
 
-    async def _ask_large(self, route: Route, req: ApiRequest) -> Response:
+    async def _handle_large(self, route: Route, req: ApiRequest) -> Response:
         """Answers a request with a large body, if its token may send it and there is memory to decode it."""
         body = req.request.body
         if route.pattern not in _OWN_LIMITS and (refusal := _body_too_large(len(body))) is not None:
@@ -406,7 +406,7 @@ class HttpApi:
         if not any(address in network for network in self.config.allow_write_from):
             raise HttpError(403, "Access is restricted")
 
-    # -- the end of every answer
+    # -- the end of every response
 
     async def _finish_later(
         self,
@@ -417,12 +417,12 @@ class HttpApi:
     ) -> Response:
         try:
             with Account(self._memory):
-                answer = await complete(coming)
-        except Exception as error:  # noqa: BLE001 - the edge where all errors become answers
-            answer = self._failed(request, error, route)
-        if not self._finish(answer, request, route, started):
-            return await self._compressor.compress_long(answer)
-        return answer
+                result = await complete(coming)
+        except Exception as error:  # noqa: BLE001 - the edge where all errors become responses
+            result = self._failed(request, error, route)
+        if not self._finish(result, request, route, started):
+            return await self._compressor.compress_long(result)
+        return result
 
     def _finish(self, response: Response, request: Request, route: Route, started: float) -> bool:
         """Adds the general headers. Returns False if the body still has to be compressed."""
@@ -451,8 +451,8 @@ class HttpApi:
             log.error("%s", FailedRequest(request, found.text))
         head = found.head
         if route.pattern in _QUERIES and request.method == "GET" and found is not error:
-            head += NO_ANSWER_HEAD
-        return text_answer(found.status, found.text, head)
+            head += FAILED_QUERY_HEAD
+        return text_response(found.status, found.text, head)
 
 
 def _removes(method: str, path: str) -> bool:
@@ -469,11 +469,11 @@ def _body_too_large(size: int) -> Response | None:
     return None if size <= BODY_BYTES_MAX else too_large(size, BODY_BYTES_MAX)
 
 
-async def complete(answer: HandlerResult) -> Response:
+async def complete(result: HandlerResult) -> Response:
     """Returns the response, after waiting for it if it is still being made."""
-    response = answer if isinstance(answer, Response) else await answer
+    response = result if isinstance(result, Response) else await result
     if isinstance(response, _PendingResponse):
-        return Response(response.status, head=response.head, portions=await response.encoding)
+        return Response(response.status, head=response.head, chunks=await response.encoding)
     return response
 
 
@@ -483,7 +483,7 @@ KV_HINT = " See https://www.consul.io/docs/agent/options.html#kv_max_value_size.
 def too_large(size: int, limit: int, hint: str = "") -> Response:
     """Returns a 413 with Consul's text. It closes the connection, as the body will not be read."""
     text = f"Request body({size} bytes) too large, max size: {limit} bytes.{hint}"
-    response = text_answer(413, text)
+    response = text_response(413, text)
     response.close = True
     return response
 

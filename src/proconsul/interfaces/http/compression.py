@@ -30,7 +30,7 @@ class Compressor:
     def compress_short(self, response: Response) -> bool:
         """Replaces the body by its gzip form. Returns False if it is too long: use `compress_long`."""
         body = response.body
-        if response.portions or len(body) > SHORT_BYTES:
+        if response.chunks or len(body) > SHORT_BYTES:
             return False
         if body:
             if self._last_short[0] is not body:
@@ -41,13 +41,13 @@ class Compressor:
 
     async def compress_long(self, response: Response) -> Response:
         """Replaces a body of any size by its gzip form, unless too many others are waiting."""
-        body, (last, work) = response.portions or response.body, self._last_long
+        body, (last, work) = response.chunks or response.body, self._last_long
         if work is None or last is not body:
             if self._queued_bytes > QUEUED_BYTES_MAX:
                 return response
-            work = self._begin(response.portions or (response.body,))
+            work = self._begin(response.chunks or (response.body,))
             self._last_long = body, work
-        response.portions, response.body = await asyncio.shield(work), b""
+        response.chunks, response.body = await asyncio.shield(work), b""
         response.head += _HEAD
         return response
 

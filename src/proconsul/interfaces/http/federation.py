@@ -26,7 +26,7 @@ def state(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/internal/federation-state/:dc
 
     As in Consul, `TargetDatacenter` is the datacenter that answers, from `?dc`, and `Datacenter` is
-    the one that the answer is about.
+    the one that the response is about.
     """
     if not req.rest:
         raise bad_request("Bad request: Missing datacenter name")

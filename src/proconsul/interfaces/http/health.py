@@ -83,7 +83,7 @@ def _instances(api: HttpApi, req: ApiRequest, request: ServiceSpecificRequest) -
         raw = req.first("passing")
         wanted = parse_bool(raw) if raw else True
         if wanted is None:
-            # Consul notices this only after it has the answer, so that the query's errors come first.
+            # Consul notices this only after it has the response, so that the query's errors come first.
             return api.query(
                 methods.HEALTH_SERVICE_NODES, request, _invalid_passing, cache=HEALTH_SERVICES
             )

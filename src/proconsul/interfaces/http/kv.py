@@ -103,15 +103,15 @@ async def _get_or_redirect(api: HttpApi, req: ApiRequest, options: dict[str, Any
 
     Otherwise it redirects to the clean key, on which clients rely: Consul does so with all of them.
     """
-    at_once = {
+    without_wait = {
         k: v for k, v in options.items() if k not in {"min_query_index", "max_query_time_ns"}
     }
     try:
         if req.has("keys") or req.has("recurse"):
-            listed = KeyListRequest(prefix=req.rest, separator="/", **at_once)
+            listed = KeyListRequest(prefix=req.rest, separator="/", **without_wait)
             exists = bool((await api.agent.rpc(methods.KVS_LIST_KEYS, listed)).keys)
         else:
-            key_request = KeyRequest(key=req.rest, **at_once)
+            key_request = KeyRequest(key=req.rest, **without_wait)
             exists = bool((await api.agent.rpc(methods.KVS_GET, key_request)).entries)
     except ProconsulError as error:
         if not is_permission_denied(error):

@@ -184,7 +184,7 @@ async def event_list(api: HttpApi, req: ApiRequest) -> Response:
     events = api.agent.events
     deadline = asyncio.get_running_loop().time() + wait_s
     while True:
-        # The token may have lost its rights during the wait.
+        # The token may have lost its permissions during the wait.
         may_read = (await api.agent.access.authorizer(api.token(req))).event_read
         changed = events.changed()
         found = [

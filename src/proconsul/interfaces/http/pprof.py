@@ -6,14 +6,14 @@ from proconsul.domain.errors import ACL_DISABLED
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError
 from proconsul.interfaces.http.query import ApiRequest
-from proconsul.interfaces.http.responses import text_answer
+from proconsul.interfaces.http.responses import text_response
 from proconsul.net.http import Response
 
 
 async def pprof(api: HttpApi, req: ApiRequest) -> Response:
     """GET /debug/pprof/:what needs `enable_debug` or ACLs, and the permission `operator:read`."""
     if not api.config.enable_debug and not api.config.acls_enabled:
-        return text_answer(401, ACL_DISABLED)
+        return text_response(401, ACL_DISABLED)
     if not (await api.agent.access.authorizer(api.token(req))).operator_read():
         raise HttpError(403)
     return await api.profiler.answer(req.rest, req.first)

@@ -112,7 +112,7 @@ def _decode(body: bytes) -> q.PreparedQuery:
 async def _get(api: HttpApi, req: ApiRequest) -> Response:
     options = query_options(req, api.config)
     request = q.PreparedQuerySpecificRequest(query_id=req.rest, **options)
-    out = await _asked(api, methods.PREPARED_QUERY_GET, request)
+    out = await _query(api, methods.PREPARED_QUERY_GET, request)
     return api.json(req, [json_view(query) for query in out.queries or ()], api.meta(out, request))
 
 
@@ -141,17 +141,17 @@ async def _execute(api: HttpApi, req: ApiRequest, name: str) -> Response:
 
     if api.may_use_cache(request):
         return await api.cached(PREPARED_QUERY, request, render)
-    return await complete(render(await _asked(api, methods.PREPARED_QUERY_EXECUTE, request)))
+    return await complete(render(await _query(api, methods.PREPARED_QUERY_EXECUTE, request)))
 
 
 async def _explain(api: HttpApi, req: ApiRequest, name: str) -> Response:
     request = _request(api, req, name)
-    out = await _asked(api, methods.PREPARED_QUERY_EXPLAIN, request)
+    out = await _query(api, methods.PREPARED_QUERY_EXPLAIN, request)
     body = {"Query": json_view(out.query), **_meta_view(out, request)}
     return api.json(req, body, api.meta(out, request))
 
 
-async def _asked(api: HttpApi, method: Method[QueryT, ResultT], request: QueryT) -> ResultT:
+async def _query(api: HttpApi, method: Method[QueryT, ResultT], request: QueryT) -> ResultT:
     try:
         out = await api.agent.rpc(method, request)
         if request.allow_stale and 0 < request.max_stale_duration_ns < out.last_contact_ns:

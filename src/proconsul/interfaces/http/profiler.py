@@ -9,7 +9,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Mapping
 
-from proconsul.interfaces.http.responses import text_answer
+from proconsul.interfaces.http.responses import text_response
 from proconsul.net.http import Response
 from proconsul.runtime.scheduler import run_steps
 from proconsul.telemetry import profiling
@@ -35,9 +35,9 @@ class Profiler:
         """Returns the profile `name`. `option` returns a parameter of the URL, or ""."""
         match name:
             case "":
-                return text_answer(200, _INDEX)
+                return text_response(200, _INDEX)
             case "cmdline":
-                return text_answer(200, "\0".join(sys.argv[:2]))  # the rest may hold secrets
+                return text_response(200, "\0".join(sys.argv[:2]))  # the rest may hold secrets
             case "profile":
                 return await self._cpu(option("seconds") or str(SECONDS))
             case "heap" | "allocs":
@@ -46,21 +46,23 @@ class Profiler:
             case "goroutine":
                 return await _tasks(option("debug"))
             case "symbol":
-                return text_answer(200, "num_symbols: 0\n")
+                return text_response(200, "num_symbols: 0\n")
             case "trace":
                 # `consul debug` requests a trace with each profile, and gives up if that is refused.
-                return text_answer(
+                return text_response(
                     200, "There are no execution traces of this agent: see its profile.\n"
                 )
             case _:
-                return text_answer(404, "Unknown profile\n")
+                return text_response(404, "Unknown profile\n")
 
     async def _cpu(self, raw: str) -> Response:
         """Runs a CPU profile, one at a time. It ends with the request, also if the client disconnects."""
         if not raw.isdecimal() or not 0 < int(raw) <= SECONDS_MAX:
-            return text_answer(400, f"seconds must be a number from 1 to {SECONDS_MAX}")
+            return text_response(400, f"seconds must be a number from 1 to {SECONDS_MAX}")
         if self.is_busy:
-            return text_answer(500, "Could not enable CPU profiling: cpu profiling already in use")
+            return text_response(
+                500, "Could not enable CPU profiling: cpu profiling already in use"
+            )
         self.is_busy, stop, began = True, threading.Event(), time.monotonic_ns()
         try:
             found = await asyncio.to_thread(profiling.cpu_samples, int(raw), stop)
@@ -83,7 +85,7 @@ async def _tasks(debug: str) -> Response:
         + "".join(f"\t{frame.function} {frame.file}:{frame.line}\n" for frame in stack)
         for name, stack in profiling.tasks()
     ]
-    return text_answer(200, f"{len(tasks)} tasks\n" + "".join(tasks))
+    return text_response(200, f"{len(tasks)} tasks\n" + "".join(tasks))
 
 
 async def _profile(

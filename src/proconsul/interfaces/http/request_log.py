@@ -105,7 +105,7 @@ def _shown_path(path: str) -> str:
 
 def _without(secrets: Set[str], text: str) -> str:
     for secret in sorted(secrets - {""}, key=len, reverse=True):
-        text = HIDDEN.join(piece.replace(secret, HIDDEN) for piece in text.split(HIDDEN))
+        text = HIDDEN.join(item.replace(secret, HIDDEN) for item in text.split(HIDDEN))
     return redact_uuids(text)
 
 

@@ -1,13 +1,13 @@
-"""Gives an answer again to a request that consists of the same bytes, without parsing or evaluating it.
+"""The response cache. It finds responses by the bytes of their requests, before these are parsed.
 
-Clients with kept-alive connections send the same bytes again and again. The invariant: **a stored answer is
-given only if the ordinary way would give the same one at this moment.** An answer is therefore stored with
-its grounds, and each time they are compared with the present: the state, leadership, and the rights of the
-token. The headers about the contact to the leader are written anew. Everything else that an answer depends
-on is part of the request's bytes, or needs a restart to change. Metrics count a repeated answer like any
-other.
+Clients with kept-alive connections send the same bytes again and again. The invariant: **a stored response is
+given only if the ordinary way would give the same one at this moment.** A response is therefore stored with
+its dependencies, and each time they are compared with the present: the state, leadership, and the permissions
+of the token. The headers about the contact to the leader are written anew. Everything else that a response
+depends on is part of the request's bytes, or needs a restart to change. Metrics count a repeated response
+like any other.
 
-An answer is stored only if it comes from this server's own state, without waiting, and from a single query.
+A response is stored only if it comes from this server's own state, without waiting, and from a single query.
 Blocking and `consistent` reads never are. A request is stored when it comes for the second time, so that a
 client that sends ever new requests drives out no others.
 """
@@ -33,15 +33,15 @@ from proconsul.state.watch import Watch
 from proconsul.telemetry.recording import MetricsRecording, record_metrics
 
 BYTES_MAX = 32 << 20
-"""The memory of all stored answers."""
+"""The memory of all stored responses."""
 ENTRY_FRACTION = 32
 """An entry may need this part of the memory. A larger one would drive out too many others."""
 ENTRY_COST_BYTES = 2048
-"""The memory of an entry in addition to its request and its answer."""
+"""The memory of an entry in addition to its request and its response."""
 SLOTS = 1 << 20
 """How many recent requests are recognised when they come again. Two in one slot drive each other out."""
 _STORED = frozenset({200, 404})
-"""Other answers are errors, and are logged each time."""
+"""Other responses are errors, and are logged each time."""
 _SHARED = re.compile(
     rb"GET /v1/(?:kv|health|catalog)/[^ ?]*(?:\?(?![^ ]*(?:index|near|cached))[^ %]*)? "
 )
@@ -49,25 +49,25 @@ _SHARED = re.compile(
 _WAITING = re.compile(
     rb"GET /v1/(?:kv|health|catalog)/[^ ?]*\?(?![^ ]*(?:near|cached|%))(?:[^ ]*&)?index=[1-9]"
 )
-"""Blocking queries whose answers do not depend on the client's address or on the cache."""
+"""Blocking queries whose responses do not depend on the client's address or on the cache."""
 _OF_REQUESTS = tuple(f"consul.{part}." for part in ("http", "client.api"))
 """The metrics that count requests. Others count work, which shared requests cause only once."""
 
 
 class _Family(Struct, eq=False, weakref=True):
-    """Answers that depend on the same leadership and rights, and count in the same metrics.
+    """Responses that depend on the same leadership and permissions, and count in the same metrics.
 
     Reads of different keys with one token are an example. They are checked and counted together.
     """
 
     dependencies: Dependencies
-    """The grounds of the first member."""
+    """The dependencies of the first member."""
     counted: MetricsRecording
     default_token: str
 
 
 class _Entry(Struct):
-    """An answer with everything that it depends on."""
+    """A response with everything that it depends on."""
 
     family: _Family
     watch: Watch
@@ -81,7 +81,7 @@ class _Entry(Struct):
 
 
 class ResponseCache:
-    """The handler of an `HttpServer`, in front of the API. The server calls `recall` before it parses."""
+    """The handler of an `HttpServer`, in front of the API. The server calls `lookup` before it parses."""
 
     def __init__(
         self,
@@ -95,7 +95,7 @@ class ResponseCache:
         self._contact_if_unchanged = agent.contact_if_unchanged
         self._counts_calls = agent.counts_calls
         self._entries: OrderedDict[bytes, _Entry] = OrderedDict()
-        """Answers by request. The one that was not used for the longest time is first."""
+        """Responses by request. The one that was not used for the longest time is first."""
         self._families: WeakValueDictionary[Hashable, _Family] = WeakValueDictionary()
         self._bytes, self._bytes_max = 0, bytes_max
         self._seen = mmap.mmap(-1, SLOTS, mmap.MAP_PRIVATE)
@@ -112,9 +112,9 @@ class ResponseCache:
         """Returns True for a blocking query whose evaluation may answer all that have arrived before it."""
         return _WAITING.match(data) is not None and not self._counts_calls()
 
-    def recall(self, requests: Mapping[bytes, Sized]) -> dict[bytes, Response]:
-        """Returns the answers that are known. Each request comes with the connections that have sent it."""
-        started, answers = time.perf_counter(), {}
+    def lookup(self, requests: Mapping[bytes, Sized]) -> dict[bytes, Response]:
+        """Returns the responses that are known. Each request comes with the connections that have sent it."""
+        started, responses = time.perf_counter(), {}
         contacts: dict[_Family, tuple[bool, int] | None] = {}
         counts: dict[_Family, int] = {}
         for data, connections in requests.items():
@@ -131,20 +131,20 @@ class ResponseCache:
                 entry.contact = contact
                 entry.response.head = contact_head(*contact).join(entry.head)
             self._entries.move_to_end(data)
-            answers[data] = entry.response
+            responses[data] = entry.response
             counts[family] = counts.get(family, 0) + len(connections)
         for family, count in counts.items():
             family.counted.repeat((time.perf_counter() - started) * 1000, count)
-        return answers
+        return responses
 
     def _contact(self, family: _Family) -> tuple[bool, int] | None:
-        """Returns the contact to the leader, or None if the family's answers may not be given any more."""
+        """Returns the contact to the leader, or None if the family's responses may not be given any more."""
         if family.default_token != self._default_token():
             return None
         return self._contact_if_unchanged(family.dependencies)
 
     def __call__(self, request: Request) -> Response | Coroutine[Any, Any, Response]:
-        """Answers a request in the ordinary way, and stores the answer if it may be repeated."""
+        """Answers a request in the ordinary way, and stores the response if it may be repeated."""
         data = request.received
         if request.method != "GET" or not request.keep_alive:
             return self._handler(request)
@@ -152,15 +152,15 @@ class ResponseCache:
             return self._handler(request)
         started, default_token = time.perf_counter(), self._default_token()
         with collecting() as dependencies, record_metrics() as counted:
-            answer = self._handler(request)
+            result = self._handler(request)
         if not dependencies.are_complete and not request.copies:
-            return answer
+            return result
         family = _Family(dependencies, counted, default_token)
-        if not isinstance(answer, Response):
-            return self._store_later(request, family, answer, started)
+        if not isinstance(result, Response):
+            return self._store_later(request, family, result, started)
         _count_copies(request, counted, started)
-        self._store(data, family, answer)
-        return answer
+        self._store(data, family, result)
+        return result
 
     async def _store_later(
         self,
@@ -169,17 +169,17 @@ class ResponseCache:
         coming: Coroutine[Any, Any, Response],
         started: float,
     ) -> Response:
-        """Waits for an answer that is encoded in steps or comes from another server."""
+        """Waits for a response that is encoded in steps or comes from another server."""
         with record_metrics(family.counted):
-            answer = await coming
+            result = await coming
         _count_copies(request, family.counted, started)
         # With `max_stale`, the leader may have been asked.
         if (
             family.dependencies.are_complete
             and not family.dependencies.request.max_stale_duration_ns
         ):
-            self._store(request.received, family, answer)
-        return answer
+            self._store(request.received, family, result)
+        return result
 
     def _came_before(self, data: bytes) -> bool:
         """Returns True if this request has probably come before, and not too long ago."""
@@ -191,15 +191,15 @@ class ResponseCache:
         self._seen[slot] = mark
         return came_before
 
-    def _store(self, data: bytes, family: _Family, answer: Response) -> None:
-        if answer.status not in _STORED or answer.close or answer.stream is not None:
+    def _store(self, data: bytes, family: _Family, result: Response) -> None:
+        if result.status not in _STORED or result.close or result.stream is not None:
             return
         dependencies, counted, head = (
             family.dependencies,
             family.counted,
-            without_contact(answer.head),
+            without_contact(result.head),
         )
-        size = ENTRY_COST_BYTES + len(data) + len(answer.body) + sum(map(len, answer.portions))
+        size = ENTRY_COST_BYTES + len(data) + len(result.body) + sum(map(len, result.chunks))
         if head is None or not dependencies.are_complete or size * ENTRY_FRACTION > self._bytes_max:
             return
         if self._contact(family) is None or not dependencies.watch.is_current(dependencies.index):
@@ -213,7 +213,7 @@ class ResponseCache:
             *counted.timers,
         )
         family = self._families.setdefault(key, family)
-        response = Response(answer.status, answer.body, portions=answer.portions)
+        response = Response(result.status, result.body, chunks=result.chunks)
         self._forget(data)
         self._entries[data] = _Entry(
             family, dependencies.watch, dependencies.index, response, head, size

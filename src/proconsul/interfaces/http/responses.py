@@ -13,9 +13,9 @@ JSON_HEAD = b"Content-Type: application/json\r\n"
 TEXT_HEAD = b"Content-Type: text/plain; charset=utf-8\r\n"
 VARY_HEAD = b"Vary: Accept-Encoding\r\n"
 
-_QUESTION_BYTES_MAX = 512
-"""The key of a longer question is a digest, because keys are stored and their size is not counted."""
-_SAME_QUESTION = frozenset({"index", "wait", "token", "pretty"})
+_KEY_BYTES_MAX = 512
+"""The key of a longer query is a digest, because keys are stored and their size is not counted."""
+_NOT_IN_KEY = frozenset({"index", "wait", "token", "pretty"})
 
 
 _CONTACT = re.compile(rb"X-Consul-Knownleader: \w+\r\nX-Consul-Lastcontact: \d+\r\n")
@@ -23,11 +23,11 @@ _META_HEAD = (
     b"%bX-Consul-Index: %d\r\nX-Consul-Knownleader: %b\r\nX-Consul-Lastcontact: %d\r\n"
     b"X-Consul-Query-Backend: blocking-query\r\n"
 )
-"""Later versions of Consul may also answer from a stream, and tell which of the two they used."""
+"""Later versions of Consul may also response from a stream, and tell which of the two they used."""
 
 
 def meta_head(meta: QueryMeta, consistency: str = "") -> bytes:
-    """Returns the X-Consul headers of a query's answer.
+    """Returns the X-Consul headers of a query's response.
 
     An index of 0 becomes 1, since clients that wait for "newer than 0" would never wait.
     """
@@ -44,7 +44,7 @@ def meta_head(meta: QueryMeta, consistency: str = "") -> bytes:
 
 
 def contact_head(known_leader: bool, last_contact_ns: int) -> bytes:
-    """Returns those of the X-Consul headers that tell how current the answer is."""
+    """Returns those of the X-Consul headers that tell how current the response is."""
     return b"X-Consul-Knownleader: %b\r\nX-Consul-Lastcontact: %d\r\n" % (
         b"true" if known_leader else b"false",
         max(last_contact_ns, 0) // 1_000_000,
@@ -57,12 +57,12 @@ def without_contact(head: bytes) -> tuple[bytes, bytes] | None:
     return None if found is None else (head[: found.start()], head[found.end() :])
 
 
-NO_ANSWER_HEAD = meta_head(QueryMeta())
+FAILED_QUERY_HEAD = meta_head(QueryMeta())
 """The headers of a query that failed."""
 
 
-def text_answer(status: int, text: str, head: bytes = b"") -> Response:
-    """Returns a plain text answer. Without text it has no content type either, as in Go."""
+def text_response(status: int, text: str, head: bytes = b"") -> Response:
+    """Returns a plain text response. Without text it has no content type either, as in Go."""
     if not text:
         return Response(status, b"", head)
     return Response(status, text.encode("utf-8", "surrogateescape"), head + TEXT_HEAD)
@@ -85,9 +85,9 @@ def cache_key(req: ApiRequest) -> object:
     """
     key: object = req.path
     if req.params:
-        asked = tuple((k, tuple(v)) for k, v in req.params.items() if k not in _SAME_QUESTION)
+        asked = tuple((k, tuple(v)) for k, v in req.params.items() if k not in _NOT_IN_KEY)
         key = (req.path, asked) if asked else req.path
-    if len(req.request.target) > _QUESTION_BYTES_MAX:
+    if len(req.request.target) > _KEY_BYTES_MAX:
         return hashlib.sha256(repr(key).encode()).digest()
     return key
 

@@ -32,7 +32,7 @@ class HttpApiConfig(Struct, frozen=True):
     unprintable_paths_allowed: bool = False
     acls_enabled: bool = False
     default_policy_allows: bool = True
-    """`acl.default_policy`, which every answer tells the client."""
+    """`acl.default_policy`, which every response tells the client."""
     down_policy: str = defaults.ACL_DOWN_POLICY
     primary_datacenter: str = ""
     """The datacenter that stores legacy tokens."""

@@ -48,7 +48,7 @@ EXTERNAL_SOURCE = "external-source"
 async def nodes(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/ui/nodes"""
     request = DCSpecificRequest(**query_options(req, api.config))
-    out = await _asked(api, methods.INTERNAL_NODE_DUMP, request)
+    out = await _query(api, methods.INTERNAL_NODE_DUMP, request)
     return api.json(req, Rows(out.dump or (), _node), api.meta(out))
 
 
@@ -58,7 +58,7 @@ async def node(api: HttpApi, req: ApiRequest) -> Response:
     if not req.rest:
         raise bad_request("Missing node name")
     request = NodeSpecificRequest(node=req.rest, **options)
-    out = await _asked(api, methods.INTERNAL_NODE_INFO, request)
+    out = await _query(api, methods.INTERNAL_NODE_INFO, request)
     if not out.dump:
         return Response(404)
     return api.json(req, _node(out.dump[0]), api.meta(out))
@@ -73,7 +73,7 @@ def _node(row: NodeInfo) -> dict[str, Any]:
 async def services(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/ui/services"""
     request = ServiceDumpRequest(**query_options(req, api.config))
-    out = await _asked(api, methods.INTERNAL_SERVICE_DUMP, request)
+    out = await _query(api, methods.INTERNAL_SERVICE_DUMP, request)
     rows = await run_steps(_summarised(out.nodes or (), {}))
     return api.json(req, rows, api.meta(out))
 
@@ -86,7 +86,7 @@ async def services_everywhere(api: HttpApi, req: ApiRequest) -> Response:
     authorizer = await api.agent.access.authorizer(token)
     await load("proconsul.diagnostics.inventory.service_list")
     listing = await api.service_lists.get(token, authorizer, seen, waiting_s)
-    # The token may have lost rights during the wait.
+    # The token may have lost permissions during the wait.
     if (present := await api.agent.access.authorizer(token)) is not authorizer:
         listing = await api.service_lists.get(token, present, 0, 0)
     tree = {"Datacenters": listing.datacenters, "Services": Rows(listing.services)}
@@ -102,7 +102,7 @@ async def gateway_services(api: HttpApi, req: ApiRequest) -> Response:
     if not req.rest:
         raise bad_request("Missing gateway name")
     request = ServiceSpecificRequest(service_name=req.rest, **options)
-    out = await _asked(api, methods.INTERNAL_GATEWAY_SERVICE_DUMP, request)
+    out = await _query(api, methods.INTERNAL_GATEWAY_SERVICE_DUMP, request)
     rows = await run_steps(_behind_gateway(api, out.dump or (), request.datacenter))
     return api.json(req, rows, api.meta(out))
 
@@ -132,7 +132,7 @@ def _addresses(api: HttpApi, behind: GatewayService, datacenter: str) -> list[st
     return [f"{host}:{behind.port}" for host in hosts]
 
 
-async def _asked(api: HttpApi, method: Method[QueryT, ResponseT], request: QueryT) -> ResponseT:
+async def _query(api: HttpApi, method: Method[QueryT, ResponseT], request: QueryT) -> ResponseT:
     try:
         return await api.agent.rpc(method, request)
     except ProconsulError as error:

@@ -1,7 +1,7 @@
-"""Answers equal reads together if they arrive in the same turn of the event loop.
+"""Answers equal reads together if they arrive in the same loop iteration.
 
-All of them have arrived before their answer is looked up or computed, so it is as new as if each had its
-own. This module compares bytes and knows nothing of the API: `BatchPolicy` says which answers may be used
+All of them have arrived before their response is looked up or computed, so it is as new as if each had its
+own. This module compares bytes and knows nothing of the API: `BatchPolicy` says which responses may be used
 again.
 """
 
@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping, Sized
 from typing import TYPE_CHECKING, Protocol
 
 from proconsul.net.http.message import Response
-from proconsul.net.http.outgoing import PORTION_BYTES, head_of
+from proconsul.net.http.outgoing import CHUNK_BYTES, head_of
 from proconsul.runtime.scheduler import SLICE_S
 
 if TYPE_CHECKING:
@@ -23,17 +23,18 @@ if TYPE_CHECKING:
 
 REQUEST_BYTES_MAX = 4096
 """Longer requests are not compared, as that takes time, too."""
-GATHERED_MAX = 256
-"""How many different requests are looked up in one turn. Further ones are answered in the ordinary way."""
+BATCHED_MAX = 256
+"""How many different requests are looked up in one loop iteration. Further ones are answered in the ordinary
+way."""
 BATCH_S = 0.02
 """If nothing changes, a blocking query waits at most this much longer than it would alone."""
 
 
 class BatchPolicy(Protocol):
-    """Judges requests by their bytes, before they are parsed. No method may block."""
+    """Classifies requests by their bytes, before they are parsed. No method may block."""
 
-    def recall(self, requests: Mapping[bytes, Sized], /) -> Mapping[bytes, Response]:
-        """Returns the answers that are known. Each request comes with the connections that have sent it."""
+    def lookup(self, requests: Mapping[bytes, Sized], /) -> Mapping[bytes, Response]:
+        """Returns the responses that are known. Each request comes with the connections that have sent it."""
         ...
 
     def may_share(self, data: bytes, /) -> bool:
@@ -46,26 +47,26 @@ class BatchPolicy(Protocol):
 
 
 class GetBatcher:
-    """The reads that wait for the end of this turn of the loop. A connection has one here at most."""
+    """The reads that wait for the end of this loop iteration. A connection has one here at most."""
 
-    def __init__(self, server: HttpServer, repeatable: BatchPolicy) -> None:
-        self._server, self._repeatable = server, repeatable
+    def __init__(self, server: HttpServer, batch_policy: BatchPolicy) -> None:
+        self._server, self._policy = server, batch_policy
         self._loop = asyncio.get_running_loop()
-        self._gathered: dict[bytes, list[HttpConnection]] = {}
+        self._batched: dict[bytes, list[HttpConnection]] = {}
         self._small: deque[tuple[HttpConnection, Response, bytes]] = deque()
-        """Answers that are not sent yet, with their encodings."""
+        """Responses that are not sent yet, with their encodings."""
         self._large: deque[tuple[HttpConnection, Response, bytes]] = deque()
-        """Unsent answers without encodings. Their own queue keeps them from delaying small ones."""
+        """Unsent responses without encodings. Their own queue keeps them from delaying small ones."""
         self._waits = _BlockingQueries()
         self._latest: HttpConnection | None = None
         self._is_scheduled = False
 
     def add(self, connection: HttpConnection, data: bytes) -> None:
-        """Takes a request. Either `connection.send_shared` or `connection.parse_gathered` will be called."""
-        if len(self._gathered) >= GATHERED_MAX:
-            connection.parse_gathered()
+        """Takes a request. Either `connection.send_shared` or `connection.parse_batched` will be called."""
+        if len(self._batched) >= BATCHED_MAX:
+            connection.parse_batched()
             return
-        self._gathered.setdefault(data, []).append(connection)
+        self._batched.setdefault(data, []).append(connection)
         is_alone, self._latest = connection is self._latest, connection
         if self._is_scheduled:
             return
@@ -75,10 +76,10 @@ class GetBatcher:
         else:
             self._schedule()
 
-    def answer(self, connections: Iterable[HttpConnection], response: Response) -> None:
+    def respond(self, connections: Iterable[HttpConnection], response: Response) -> None:
         """Sends the same response on all connections."""
         body, queue, encoded = response.body, self._large, b""
-        if len(body) <= PORTION_BYTES and not response.portions and not response.close:
+        if len(body) <= CHUNK_BYTES and not response.chunks and not response.close:
             queue = self._small
             encoded = head_of(response, self._server.date(), len(body), close=False) + body
         for connection in connections:
@@ -91,20 +92,20 @@ class GetBatcher:
         self._loop.call_soon(self._work)
 
     def _work(self) -> None:
-        """Finds answers, and sends them afterwards: a burst of writes wakes a client less often."""
-        gathered, self._gathered = self._gathered, {}
+        """Finds responses, and sends them afterwards: a burst of writes wakes a client less often."""
+        batched, self._batched = self._batched, {}
         try:
-            known = self._repeatable.recall(gathered)
-            for data, connections in gathered.items():
+            known = self._policy.lookup(batched)
+            for data, connections in batched.items():
                 if (response := known.get(data)) is not None:
-                    self.answer(connections, response)
-                elif len(connections) > 1 and self._repeatable.may_share(data):
-                    connections[0].parse_gathered(connections[1:])
-                elif self._repeatable.may_wait_together(data):
+                    self.respond(connections, response)
+                elif len(connections) > 1 and self._policy.may_share(data):
+                    connections[0].parse_batched(connections[1:])
+                elif self._policy.may_wait_together(data):
                     self._waits.add(data, connections)
                 else:
                     for connection in connections:
-                        connection.parse_gathered()
+                        connection.parse_batched()
             for queue in (self._small, self._large):
                 until = time.perf_counter() + SLICE_S
                 while queue and time.perf_counter() < until:
@@ -112,7 +113,7 @@ class GetBatcher:
                     connection.send_shared(response, encoded)
         finally:
             self._is_scheduled = False
-            if self._gathered or self._small or self._large:
+            if self._batched or self._small or self._large:
                 self._schedule()
 
 
@@ -126,31 +127,31 @@ class _BlockingQueries:
     def __init__(self) -> None:
         self._waiting: Counter[bytes] = Counter()
         """The number of evaluations in progress, for requests that have any."""
-        self._gathered: dict[bytes, tuple[list[HttpConnection], asyncio.TimerHandle]] = {}
+        self._batched: dict[bytes, tuple[list[HttpConnection], asyncio.TimerHandle]] = {}
 
     def add(self, data: bytes, connections: list[HttpConnection]) -> None:
         """Takes the connections that have just sent the request `data`."""
-        if data in self._gathered:
-            self._gathered[data][0].extend(connections)
+        if data in self._batched:
+            self._batched[data][0].extend(connections)
         elif data in self._waiting:
-            timer = asyncio.get_running_loop().call_later(BATCH_S, self._begin_gathered, data)
-            self._gathered[data] = connections, timer
+            timer = asyncio.get_running_loop().call_later(BATCH_S, self._begin_batch, data)
+            self._batched[data] = connections, timer
         else:
             self._begin(data, connections)
 
-    def _begin_gathered(self, data: bytes) -> None:
-        connections, timer = self._gathered.pop(data)
+    def _begin_batch(self, data: bytes) -> None:
+        connections, timer = self._batched.pop(data)
         timer.cancel()
         self._begin(data, connections)
 
     def _begin(self, data: bytes, connections: list[HttpConnection]) -> None:
         remaining = [connection for connection in connections if connection.is_open]
-        if remaining and (task := remaining[0].parse_gathered(remaining[1:])) is not None:
+        if remaining and (task := remaining[0].parse_batched(remaining[1:])) is not None:
             self._waiting[data] += 1
-            task.add_done_callback(lambda _: self._answered(data))
+            task.add_done_callback(lambda _: self._finish_request(data))
 
-    def _answered(self, data: bytes) -> None:
+    def _finish_request(self, data: bytes) -> None:
         if others := self._waiting.pop(data) - 1:
             self._waiting[data] = others
-        if data in self._gathered:
-            self._begin_gathered(data)
+        if data in self._batched:
+            self._begin_batch(data)

@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("proconsul.http")
 
-PORTION_BYTES = 16 * 1024
-"""How much is parsed at once, unless it is a body with a declared length. It may contain thousands of
+CHUNK_BYTES = 16 * 1024
+"""How much is parsed in one call, unless it is a body with a declared length. It may contain thousands of
 headers."""
 _EMPTY_LINE = b"\r\n\r\n"
 _FEED_COST_BYTES = 256
@@ -60,7 +60,7 @@ class Incoming:
         self.requests: list[Request] = []
         """Complete requests in order. Usually one at most, because `feed` stops after it."""
         self.refusal: Response | None = None
-        """The answer to the request after `requests`. It ends the connection."""
+        """The response to the request after `requests`. It ends the connection."""
         self.expects = False
         """True if the client waits for `100 Continue` before it sends the body."""
         self._request: Request | None = None
@@ -89,13 +89,13 @@ class Incoming:
     def feed(self, data: bytes, start: int) -> int:
         """Parses `data` from `start` until a request is complete. Returns where it stopped.
 
-        It may stop earlier, after the amount that is suitable for one turn of the event loop. It does nothing
+        It may stop earlier, after the amount that is suitable for one loop iteration. It does nothing
         while the request is `stalled`.
         """
         if self._request is not None and self.stalled:
             return start
         at, size, cost = start, len(data), 0
-        while at < size and cost < PORTION_BYTES and not self.requests and self.refusal is None:
+        while at < size and cost < CHUNK_BYTES and not self.requests and self.refusal is None:
             end = min(size, at + self._left) if self._left else self._end(data, at)
             self._parse(data if end - at == size else memoryview(data)[at:end])
             cost += end - at + _FEED_COST_BYTES
@@ -105,7 +105,7 @@ class Incoming:
     @staticmethod
     def _end(data: bytes, start: int) -> int:
         """Returns where parsing must stop so that at most one request is complete."""
-        size, most = len(data), start + PORTION_BYTES
+        size, most = len(data), start + CHUNK_BYTES
         end = data.find(_EMPTY_LINE, start, most) + 4
         if end == size:
             return end
@@ -117,7 +117,7 @@ class Incoming:
         try:
             self._parser.feed_data(data)
         except httptools.HttpParserUpgrade:
-            # A client that offers an upgrade gets a normal HTTP/1.1 answer. What follows in the stream may
+            # A client that offers an upgrade gets a normal HTTP/1.1 response. What follows in the stream may
             # be another protocol, so this request is the last.
             if self.requests:
                 self.requests[-1].keep_alive = False
@@ -131,7 +131,7 @@ class Incoming:
                 self.refuse(plain_error(431))
 
     def refuse(self, response: Response) -> None:
-        """Stops receiving. `response` is the last answer."""
+        """Stops receiving. `response` is the last response."""
         if self.refusal is None:
             self.refusal = response
         self.drop()
@@ -196,7 +196,7 @@ class Incoming:
             request.spool.feed(body)
         elif not self._body:
             self._body = body
-        else:  # joined into one piece, because a client may send single bytes
+        else:  # joined into one buffer, because a client may send single bytes
             if isinstance(self._body, bytes):
                 self._body = bytearray(self._body)
             self._body += body
@@ -235,7 +235,7 @@ class Incoming:
         server = self._server
         try:
             request.spool = server.kept.open(
-                request.content_length, self._kept, is_vetted=server.is_vetted(request)
+                request.content_length, self._kept, is_authorized=server.is_authorized(request)
             )
         except OSError as error:
             return not_kept(error)
@@ -245,7 +245,7 @@ class Incoming:
 
 
 def not_kept(error: OSError) -> Response:
-    """Returns the answer if the disk does not accept a body."""
+    """Returns the response if the disk does not accept a body."""
     log.error("request body cannot be stored: %s", error)
     return plain_error(507, f"request body cannot be stored: {error.strerror}")
 

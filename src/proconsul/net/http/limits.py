@@ -16,13 +16,13 @@ class HttpLimits(Struct, frozen=True):
     spooled_bytes_max: int = 64 << 30
     """For a body in a temporary file, if the disk has enough space."""
     spools_max: int = 2
-    """How many such bodies there may be at once. More are refused."""
+    """How many such bodies there may be concurrently. More are refused."""
     read_ahead_bytes_max: int = 64 * 1024
-    """What a client may send during the answer to its last request, before reading stops."""
+    """What a client may send during the response to its last request, before reading stops."""
     received_bytes_max: int = 128 << 20
     """Requests that are unfinished or not answered yet, on all connections together."""
     unsent_bytes_max: int = 256 << 20
-    """Answers that clients have not received yet, on all connections together."""
+    """Responses that clients have not received yet, on all connections together."""
     connections_max: int = 16_384
     connections_per_client_max: int = defaults.HTTP_CONNS_PER_CLIENT_MAX
     """0 or less means no limit."""
@@ -32,9 +32,9 @@ class HttpLimits(Struct, frozen=True):
     """For a body, or for the next 256 KiB of a body in a temporary file."""
     idle_timeout_s: float = 300.0
     write_timeout_s: float = 60.0
-    """How long a client may take to receive the next 64 KiB of an answer beyond the socket's buffer."""
+    """How long a client may take to receive the next 64 KiB of a response beyond the socket's buffer."""
     linger_s: float = 0.5
     """How long a client may continue to send a refused body, so that it can read the reason."""
     half_close_grace_s: float = 5.0
     """How long a request continues after the client has closed its side. The client may still wait for the
-    answer, as `nc` does, or may be gone."""
+    response, as `nc` does, or may be gone."""

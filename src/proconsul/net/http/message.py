@@ -41,9 +41,9 @@ class Request:
         """The declared length; -1 without one, as for chunked bodies."""
         self.keep_alive = True
         self.received = b""
-        """The bytes of the request if they arrived at once and alone; otherwise empty."""
+        """The bytes of the request if they arrived whole and alone; otherwise empty."""
         self.copies = 0
-        """How many equal requests on other connections get the answer to this one."""
+        """How many equal requests on other connections get the response to this one."""
 
     def header(self, name: bytes) -> str:
         """Returns the first value of the header `name` (in lower case), or ""."""
@@ -54,7 +54,7 @@ class Request:
 class Response:
     """One HTTP response. `head` has header lines that end with CRLF, without Date and Content-Length."""
 
-    __slots__ = ("body", "close", "head", "portions", "status", "stream")
+    __slots__ = ("body", "chunks", "close", "head", "status", "stream")
 
     def __init__(
         self,
@@ -62,14 +62,14 @@ class Response:
         body: bytes = b"",
         head: bytes = b"",
         *,
-        portions: tuple[bytes, ...] = (),
+        chunks: tuple[bytes, ...] = (),
         stream: AsyncIterator[bytes] | None = None,
         close: bool = False,
     ) -> None:
         self.status = status
         self.body = body
         self.head = head
-        self.portions = portions
+        self.chunks = chunks
         """A large body in parts. They are never joined, which would block the event loop. `body` is then
         empty."""
         self.stream = stream

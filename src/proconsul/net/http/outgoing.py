@@ -1,8 +1,8 @@
-"""The sending side of an HTTP/1.1 connection. It sends answers as fast as the client receives them.
+"""The sending side of an HTTP/1.1 connection. It sends responses as fast as the client receives them.
 
-A small answer is written at once. A large one is passed to the transport in portions, whenever it has room. A
-body that many clients wait for is therefore in memory only once. TLS encrypts everything it gets in one step,
-and with small portions never blocks the event loop for long.
+A small response is written in one call. A large one is passed to the transport in chunks, whenever it has
+capacity. A body that many clients wait for is therefore in memory only once. TLS encrypts everything it gets
+in one step, and with small chunks never blocks the event loop for long.
 """
 
 from __future__ import annotations
@@ -17,29 +17,29 @@ from proconsul.net.http.message import STATUS_LINES, Request, Response
 if TYPE_CHECKING:
     from proconsul.net.http.server import HttpServer
 
-PORTION_BYTES = 64 * 1024
-TURN_BYTES = 512 * 1024
-"""How much is written to one connection in one turn of the event loop."""
+CHUNK_BYTES = 64 * 1024
+ITERATION_BYTES = 512 * 1024
+"""How much is written to one connection in one loop iteration."""
 BUFFERED_BYTES_MAX = 16 * 1024
-"""How much the transport may buffer before the next portion has to wait."""
+"""How much the transport may buffer before the next chunk has to wait."""
 
 
 class Outgoing:
-    """Sends answers to one client."""
+    """Sends responses to one client."""
 
-    __slots__ = ("_drained", "_portions_at_once", "_server", "_unsent", "busy", "transport")
+    __slots__ = ("_chunks_per_write", "_drained", "_server", "_unsent", "busy", "transport")
 
     def __init__(self, server: HttpServer) -> None:
         self._server = server
         self.transport: asyncio.Transport | None = None
         """None before and after the connection."""
         self._unsent: Iterator[bytes | memoryview] | None = None
-        """The rest of a large answer."""
+        """The rest of a large response."""
         self._drained: asyncio.Event | None = None
-        """Set once the transport has room again; None while it has room."""
-        self._portions_at_once = 1
+        """Set once the transport has capacity again; None while it has capacity."""
+        self._chunks_per_write = 1
         self.busy = False
-        """True while the client still has to receive an answer."""
+        """True while the client still has to receive a response."""
 
     @property
     def unfinished(self) -> bool:
@@ -52,7 +52,7 @@ class Outgoing:
         self.transport = transport
         if transport.get_extra_info("sslcontext") is None:
             # uvloop passes them to the kernel in one call, and copies nothing that remains.
-            self._portions_at_once = TURN_BYTES // PORTION_BYTES
+            self._chunks_per_write = ITERATION_BYTES // CHUNK_BYTES
 
     def lost(self) -> None:
         """Reports that the connection is closed. Nothing more is written, and waiting tasks continue."""
@@ -65,7 +65,7 @@ class Outgoing:
         self.busy = True
 
     def resume(self) -> None:
-        """Reports that the transport has room again."""
+        """Reports that the transport has capacity again."""
         if self._drained is not None:
             self._drained.set()
             self._drained = None
@@ -78,34 +78,35 @@ class Outgoing:
 
     def send(self, response: Response, *, silent: bool, close: bool) -> None:
         """Writes the response, or leaves a large one to `send_more`. `silent` omits the body."""
-        body, portions = response.body, response.portions
-        size = sum(map(len, portions)) if portions else len(body)
-        large = size > PORTION_BYTES
-        if portions and not large:
-            body = b"".join(portions)
+        body, chunks = response.body, response.chunks
+        size = sum(map(len, chunks)) if chunks else len(body)
+        large = size > CHUNK_BYTES
+        if chunks and not large:
+            body = b"".join(chunks)
         head = head_of(response, self._server.date(), size, close=close)
         if silent:
             self.write(head)
         elif large:
-            self._unsent = chain((head,), _cut(portions or (body,)))
+            self._unsent = chain((head,), _cut(chunks or (body,)))
             self.busy = True
         else:
             self.write(head + body)
 
     def send_more(self) -> bool:
-        """Writes as much of a large answer as the client accepts and one turn of the loop allows.
+        """Writes as much of a large response as the client accepts and one loop iteration allows.
 
-        Returns False if it must be called again in the next turn, although the transport has room.
+        Returns False if it must be called again in the next loop iteration, although the transport has
+        capacity.
         """
         written = 0
         while self._unsent is not None and self._drained is None and self.transport is not None:
-            if not (portions := list(islice(self._unsent, self._portions_at_once))):
+            if not (chunks := list(islice(self._unsent, self._chunks_per_write))):
                 self._unsent = None
                 self.busy = False
                 break
-            self.transport.writelines(portions)
-            written += sum(map(len, portions))
-            if written >= TURN_BYTES:
+            self.transport.writelines(chunks)
+            written += sum(map(len, chunks))
+            if written >= ITERATION_BYTES:
                 return False
         return True
 
@@ -142,11 +143,11 @@ def head_of(response: Response, date: bytes, size: int, *, close: bool) -> bytes
     )
 
 
-def _cut(portions: tuple[bytes, ...]) -> Iterable[bytes | memoryview]:
-    if max(map(len, portions)) <= PORTION_BYTES:
-        return portions
+def _cut(chunks: tuple[bytes, ...]) -> Iterable[bytes | memoryview]:
+    if max(map(len, chunks)) <= CHUNK_BYTES:
+        return chunks
     return (
-        memoryview(portion)[at : at + PORTION_BYTES]
-        for portion in portions
-        for at in range(0, len(portion), PORTION_BYTES)
+        memoryview(chunk)[at : at + CHUNK_BYTES]
+        for chunk in chunks
+        for at in range(0, len(chunk), CHUNK_BYTES)
     )

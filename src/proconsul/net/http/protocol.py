@@ -1,9 +1,9 @@
-"""One HTTP/1.1 connection. It receives a request, lets the handler answer it, and sends the answer.
+"""One HTTP/1.1 connection. It receives a request, lets the handler answer it, and sends the response.
 
 If a handler returns a `Response`, it is sent within the same callback, without a task. If it returns a
 coroutine, that runs as a task in the server's scope. As pipelining requires, the requests of one connection
-are answered in order, and at most one in each turn of the event loop. Bytes that arrive in the meantime are
-kept up to a limit, and then the client has to wait. Large answers are written in portions, as fast as the
+are answered in order. Bytes that arrive in the meantime are
+kept up to a limit, and then the client has to wait. Large responses are written in chunks, as fast as the
 client receives them.
 """
 
@@ -34,7 +34,7 @@ Admit: TypeAlias = Callable[[Request], Response | None]
 
 CHUNK_COST_BYTES = 64
 """The memory of a received chunk in addition to its content."""
-_RECALLED = Request("GET", b"", ("", 0))
+_UNPARSED = Request("GET", b"", ("", 0))
 """Stands for all requests that are answered without parsing them."""
 _SHUTTING_DOWN = "agent is shutting down"
 LARGE_READ_S = 0.0005
@@ -47,8 +47,22 @@ class HttpConnection(asyncio.Protocol):
     """The server's side of one connection."""
 
     __slots__ = (
-        "_answerer", "_at", "_chunks", "_closing", "_companions", "_counted", "_eof", "_gathered",
-        "_incoming", "_last", "_outgoing", "_paused_reading", "_phase", "_server", "_task", "_unread",
+        "_at",
+        "_batched",
+        "_chunks",
+        "_closing",
+        "_counted",
+        "_eof",
+        "_incoming",
+        "_last",
+        "_outgoing",
+        "_paused_reading",
+        "_phase",
+        "_responder",
+        "_server",
+        "_task",
+        "_unread",
+        "_waiters",
         "deadline",
     )  # fmt: skip
 
@@ -66,15 +80,15 @@ class HttpConnection(asyncio.Protocol):
         """The memory of all chunks."""
         self._counted = False
         self._task: asyncio.Task[Response] | None = None
-        self._gathered = b""
-        """The request that waits in `GetBatcher`, or for the answer to an equal one."""
-        self._companions: dict[HttpConnection, None] = {}
-        """Connections that wait for the answer in progress, too."""
-        self._answerer: HttpConnection | None = None
-        """The connection that has this one among its companions."""
+        self._batched = b""
+        """The request that waits in `GetBatcher`, or for the response to an equal one."""
+        self._waiters: dict[HttpConnection, None] = {}
+        """Connections that wait for the response in progress, too."""
+        self._responder: HttpConnection | None = None
+        """The connection that has this one among its waiters."""
         self._paused_reading = False
         self._last = False
-        """True if the answer in progress is the last."""
+        """True if the response in progress is the last."""
         self._eof = False
         self._closing = False
         self.deadline = 0.0
@@ -86,13 +100,13 @@ class HttpConnection(asyncio.Protocol):
 
     @property
     def is_open(self) -> bool:
-        """True if an answer can still be sent."""
+        """True if a response can still be sent."""
         return self._outgoing.transport is not None
 
     @property
     def _busy(self) -> bool:
-        """True while an answer is being computed or sent."""
-        return self._task is not None or self._outgoing.busy or bool(self._gathered)
+        """True while a response is being computed or sent."""
+        return self._task is not None or self._outgoing.busy or bool(self._batched)
 
     # -- transport callbacks
 
@@ -115,23 +129,23 @@ class HttpConnection(asyncio.Protocol):
         self._incoming.close()
         self._outgoing.lost()
         self._server.connection_closed(self)
-        (self._answerer or self).forget_asker(self)
+        (self._responder or self).remove_waiter(self)
 
-    def forget_asker(self, lost: HttpConnection) -> None:
-        """Reports that this connection or a companion is lost. The request ends with the last of them."""
-        self._companions.pop(lost, None)
+    def remove_waiter(self, lost: HttpConnection) -> None:
+        """Reports that this connection or a waiter is lost. The request ends with the last of them."""
+        self._waiters.pop(lost, None)
         if self.is_open:
             return
         if self._task is None:
-            self._release_companions()
-        elif not self._companions:
+            self._release_waiters()
+        elif not self._waiters:
             # After its first step: before it, Python would warn that inner coroutines were never awaited.
             asyncio.get_running_loop().call_soon(self._task.cancel)
 
     @override
     def eof_received(self) -> bool:
         self._eof = True
-        if self._task is not None or self._gathered:
+        if self._task is not None or self._batched:
             self.deadline = self._server.now() + self._server.limits.half_close_grace_s
         elif not self._busy and not self._chunks and not self._incoming.requests:
             self._closing = True
@@ -149,7 +163,7 @@ class HttpConnection(asyncio.Protocol):
         if self._outgoing.unfinished:
             self._send_more()
         elif self._task is None:
-            self._answered()
+            self._finish_request()
         elif not self._eof:
             self.deadline = float("inf")
 
@@ -158,12 +172,12 @@ class HttpConnection(asyncio.Protocol):
         if self._closing:
             self._discard(data)
             return
-        if not (self._task or self._chunks or self._gathered or self._outgoing.busy):
-            repeats, incoming = self._server.repeats, self._incoming
+        if not (self._task or self._chunks or self._batched or self._outgoing.busy):
+            batcher, incoming = self._server.batcher, self._incoming
             is_read = data.startswith(b"GET ") and len(data) <= REQUEST_BYTES_MAX
-            if is_read and repeats and incoming.phase is IDLE and not incoming.requests:
-                self._gathered, self.deadline = data, math.inf
-                repeats.add(self, data)
+            if is_read and batcher and incoming.phase is IDLE and not incoming.requests:
+                self._batched, self.deadline = data, math.inf
+                batcher.add(self, data)
                 return
             if (
                 len(data) < self._server.limits.read_ahead_bytes_max
@@ -181,27 +195,27 @@ class HttpConnection(asyncio.Protocol):
     # -- equal requests on several connections
 
     def send_shared(self, response: Response, encoded: bytes) -> None:
-        """Answers the gathered request. `encoded` is the whole response, or empty if it is not small."""
-        self._gathered, self._answerer = b"", None
+        """Answers the batched request. `encoded` is the whole response, or empty if it is not small."""
+        self._batched, self._responder = b"", None
         outgoing = self._outgoing
         if not encoded or self._chunks or self._last or self._eof:
-            self._send(response, _RECALLED)
+            self._send(response, _UNPARSED)
         elif outgoing.transport is not None:
             self.deadline = self._server.now() + self._server.limits.idle_timeout_s
             outgoing.transport.write(encoded)
 
-    def parse_gathered(
-        self, companions: Sequence[HttpConnection] = ()
+    def parse_batched(
+        self, waiters: Sequence[HttpConnection] = ()
     ) -> asyncio.Task[Response] | None:
-        """Answers the gathered request in the ordinary way, and if possible that of `companions` with it.
+        """Answers the batched request in the ordinary way, and if possible that of `waiters` with it.
 
-        Returns the task that waits for the answer, if there is one.
+        Returns the task that waits for the response, if there is one.
         """
-        data, self._gathered, self._answerer = self._gathered, b"", None
-        for companion in companions:
-            if companion.is_open:
-                self._companions[companion] = None
-                companion._answerer = self  # noqa: SLF001 - of the same class
+        data, self._batched, self._responder = self._batched, b"", None
+        for waiter in waiters:
+            if waiter.is_open:
+                self._waiters[waiter] = None
+                waiter._responder = self  # noqa: SLF001 - of the same class
         if self._server.closing:
             self._send(plain_error(503, _SHUTTING_DOWN), None)
         elif not self._closing:
@@ -213,18 +227,18 @@ class HttpConnection(asyncio.Protocol):
                 self._server.continue_later(self)
                 return None
         if self._task is None:
-            self._release_companions()
+            self._release_waiters()
         return self._task
 
-    def _release_companions(self) -> None:
-        companions, self._companions = self._companions, {}
-        for connection in companions:
-            connection.parse_gathered()
+    def _release_waiters(self) -> None:
+        waiters, self._waiters = self._waiters, {}
+        for connection in waiters:
+            connection.parse_batched()
 
     # -- one request after the other
 
     def continue_work(self) -> None:
-        """Sends more of an answer or receives the next request."""
+        """Sends more of a response or receives the next request."""
         if self._outgoing.unfinished:
             self._send_more()
         elif self._closing:
@@ -250,9 +264,9 @@ class HttpConnection(asyncio.Protocol):
             self._put_back(data, end)
         is_whole = end == len(data) and len(incoming.requests) == 1 and incoming.phase is IDLE
         if is_alone and is_whole and (request := incoming.requests[0]).keep_alive:
-            request.received, request.copies = data, len(self._companions)
+            request.received, request.copies = data, len(self._waiters)
         else:
-            self._release_companions()
+            self._release_waiters()
         self._proceed()
         if self._chunks or self._counted:
             self._count()
@@ -332,31 +346,31 @@ class HttpConnection(asyncio.Protocol):
 
     def _dispatch(self, request: Request) -> None:
         try:
-            answer = self._server.handler(request)
+            result = self._server.handler(request)
         except Exception:
             log.exception("handler of %s failed", request.method)
             forget(request)
             self._send(plain_error(500), request)
             return
-        if isinstance(answer, Response) and answer.stream is None:
+        if isinstance(result, Response) and result.stream is None:
             forget(request)
-            self._send(answer, request)
+            self._send(result, request)
             return
         grace_s = self._server.limits.half_close_grace_s
         self.deadline = self._server.now() + grace_s if self._eof else math.inf
-        self._task = self._server.scope.spawn("request", throttle(self._finish(answer, request)))
+        self._task = self._server.scope.spawn("request", throttle(self._finish(result, request)))
         if request.spool is not None:
             self._task.add_done_callback(lambda _: forget(request))
         self._task.add_done_callback(self._task_done)
         if len(request.body) >= COUNTED_BYTES_MIN:
-            self._server.answering(self, len(request.body))
+            self._server.count_in_flight(self, len(request.body))
 
     async def _finish(
-        self, answer: Response | Coroutine[Any, Any, Response], request: Request
+        self, result: Response | Coroutine[Any, Any, Response], request: Request
     ) -> Response:
-        """Waits for the answer and sends it. `_task_done` continues with the next request."""
+        """Waits for the response and sends it. `_task_done` continues with the next request."""
         try:
-            response = answer if isinstance(answer, Response) else await answer
+            response = result if isinstance(result, Response) else await result
         except asyncio.CancelledError:
             if self._server.closing:
                 self._send(plain_error(503, _SHUTTING_DOWN), request)
@@ -365,12 +379,12 @@ class HttpConnection(asyncio.Protocol):
             log.exception("handler of %s failed", request.method)
             response = plain_error(500)
         if response.stream is None:
-            # Not in `_task_done`, which runs one turn of the loop later, perhaps after the next request.
+            # Not in `_task_done`, which runs one loop iteration later, perhaps after the next request.
             if self._task is not None:
                 self._task.remove_done_callback(self._task_done)
             self._task = None
             if len(request.body) >= COUNTED_BYTES_MIN:
-                self._server.answering(self, 0)
+                self._server.count_in_flight(self, 0)
             self._send(response, request)
         else:
             await self._outgoing.send_stream(response, request)
@@ -379,15 +393,15 @@ class HttpConnection(asyncio.Protocol):
 
     def _task_done(self, task: asyncio.Task[Response]) -> None:
         self._task = None
-        self._server.answering(self, 0)
-        self._release_companions()
+        self._server.count_in_flight(self, 0)
+        self._release_waiters()
         if task.cancelled() or task.exception() is not None:
             self._close()
         elif not self._busy:
-            self._answered()
+            self._finish_request()
 
-    def _answered(self) -> None:
-        """Closes the connection or continues with the next request, after the client has the answer."""
+    def _finish_request(self) -> None:
+        """Closes the connection or continues with the next request, after the client has the response."""
         if self._closing or self._last:
             self._close()
             return
@@ -398,9 +412,9 @@ class HttpConnection(asyncio.Protocol):
             self._close()
 
     def _send(self, response: Response, request: Request | None) -> None:
-        if self._companions and self._server.repeats is not None:
-            self._server.repeats.answer(self._companions, response)
-            self._companions = {}
+        if self._waiters and self._server.batcher is not None:
+            self._server.batcher.respond(self._waiters, response)
+            self._waiters = {}
         if self._outgoing.transport is None:
             return
         close = response.close or request is None or not request.keep_alive or self._last
@@ -411,11 +425,12 @@ class HttpConnection(asyncio.Protocol):
         silent = request is not None and request.method == "HEAD"
         outgoing.send(response, silent=silent, close=close)
         if not outgoing.busy:
-            self._answered()
+            self._finish_request()
         elif outgoing.unfinished:
             self._server.sending(self, response)
-            # Hundreds of tasks may get this answer in one turn. `GetBatcher` limits its time itself.
-            if request is _RECALLED or self._server.scheduler.has_time():
+            # Hundreds of tasks may get this response in one loop iteration. `GetBatcher` limits its time
+            # itself.
+            if request is _UNPARSED or self._server.scheduler.has_time():
                 self._send_more()
             else:
                 self._server.continue_later(self)
@@ -426,7 +441,7 @@ class HttpConnection(asyncio.Protocol):
         elif not self._outgoing.unfinished:
             self._server.sent(self)
             if not self._outgoing.busy:
-                self._answered()
+                self._finish_request()
 
     # -- memory
 
@@ -450,7 +465,7 @@ class HttpConnection(asyncio.Protocol):
             self._counted = False
             self._server.receiving(self, 0)
 
-    def give_way(self) -> None:
+    def evict(self) -> None:
         """Drops this client's unanswered requests, because the server uses too much memory."""
         self._drop_received()
         if self._busy:
@@ -485,7 +500,8 @@ class HttpConnection(asyncio.Protocol):
         asyncio.get_running_loop().call_later(self._server.limits.linger_s, transport.close)
 
     def _discard(self, data: bytes) -> None:
-        """Ignores bytes of a refused body, and pauses, because uvloop would read 8 MB in one turn."""
+        """Ignores bytes of a refused body, and pauses, because uvloop would read 8 MB in one loop
+        iteration."""
         transport = self._outgoing.transport
         is_large = len(data) >= self._server.limits.read_ahead_bytes_max
         if is_large and transport is not None and not transport.is_closing():
@@ -501,8 +517,8 @@ class HttpConnection(asyncio.Protocol):
             self._server.scheduler.spend(LARGE_READ_S)
 
     def abort(self) -> None:
-        """Ends the connection at once, and its request unless companions wait for it."""
-        if self._task is not None and not self._companions:
+        """Ends the connection immediately, and its request unless waiters wait for it."""
+        if self._task is not None and not self._waiters:
             self._task.cancel()
         if self._outgoing.transport is not None:
             self._outgoing.transport.abort()
@@ -517,7 +533,7 @@ class HttpConnection(asyncio.Protocol):
             self._send(plain_error(408), None)
 
     def shut(self, *, cancel: bool) -> None:
-        """Closes an idle connection. A busy one ends after its answer, or at once with `cancel`."""
+        """Closes an idle connection. A busy one ends after its response, or immediately with `cancel`."""
         if not self._busy:
             self._close()
             return

@@ -37,7 +37,7 @@ class HttpServer:
     Create and use it within a running loop. `handler` is called for each request, in order per connection
     (see `protocol`). `admit` may refuse a body before it is read. If `spools` returns True, a request's body
     is kept in a temporary file (`Request.spool`), and one such file is reserved for requests that
-    `is_vetted` accepts. With `repeatable`, equal reads are answered together.
+    `is_authorized` accepts. With `batch_policy`, equal reads are answered together.
     """
 
     def __init__(
@@ -47,14 +47,14 @@ class HttpServer:
         limits: HttpLimits | None = None,
         admit: Admit | None = None,
         spools: Callable[[Request], bool] | None = None,
-        is_vetted: Callable[[Request], bool] = lambda _: False,
-        repeatable: BatchPolicy | None = None,
+        is_authorized: Callable[[Request], bool] = lambda _: False,
+        batch_policy: BatchPolicy | None = None,
         metrics: Metrics | None = None,
     ) -> None:
         self.handler = handler
         self.admit = admit
-        self.spools, self.is_vetted = spools, is_vetted
-        self.repeats = None if repeatable is None else GetBatcher(self, repeatable)
+        self.spools, self.is_authorized = spools, is_authorized
+        self.batcher = None if batch_policy is None else GetBatcher(self, batch_policy)
         self.limits = limits or HttpLimits()
         self.kept = Spools(self.limits.spools_max)
         self.scope = TaskScope("http")
@@ -68,7 +68,7 @@ class HttpServer:
         self._connections: set[HttpConnection] = set()
         self._per_client: Counter[str] = Counter()
         self._received = ByteBudget[HttpConnection](self.limits.received_bytes_max)
-        self._answering = ByteBudget[HttpConnection](self.limits.received_bytes_max)
+        self._in_flight = ByteBudget[HttpConnection](self.limits.received_bytes_max)
         self._unsent = ByteBudget[HttpConnection](self.limits.unsent_bytes_max)
         self._later: set[HttpConnection] = set()
         """Connections that wait in the scheduler."""
@@ -220,28 +220,28 @@ class HttpServer:
         self._received.set(connection, size)
         self._bound_received()
 
-    def answering(self, connection: HttpConnection, size: int) -> None:
+    def count_in_flight(self, connection: HttpConnection, size: int) -> None:
         """Counts the body of a request that is being answered and therefore cannot be dropped."""
-        self._answering.set(connection, size)
+        self._in_flight.set(connection, size)
         if size:
             self._bound_received()
 
     def _bound_received(self) -> None:
-        for largest in self._received.evict_largest(reserved=self._answering.total):
+        for largest in self._received.evict_largest(reserved=self._in_flight.total):
             self._dropped("received")
-            largest.give_way()
+            largest.evict()
 
     def sending(self, connection: HttpConnection, response: Response) -> None:
-        """Counts a large answer. If there are too many, the slowest clients lose theirs."""
-        body = response.portions or response.body
-        size = sum(map(len, response.portions)) or len(response.body)
+        """Counts a large response. If there are too many, the slowest clients lose theirs."""
+        body = response.chunks or response.body
+        size = sum(map(len, response.chunks)) or len(response.body)
         self._unsent.set_shared(connection, body, size)
         for slowest in self._unsent.evict_slowest(lambda held: held.deadline):
             self._dropped("unsent")
             slowest.abort()
 
     def sent(self, connection: HttpConnection) -> None:
-        """Reports that the client has received its answer."""
+        """Reports that the client has received its response."""
         self._unsent.release(connection)
 
     def _dropped(self, what: str) -> None:

@@ -17,13 +17,13 @@ from proconsul.runtime.workers import WorkerPool
 T = TypeVar("T")
 
 WRITE_BYTES = 256 * 1024
-"""How much is written at once. A smaller body needs no file."""
+"""How much is written in one call. A smaller body needs no file."""
 FULL_BYTES = 1 << 20
 """How much may wait for the disk before the connection has to stop reading."""
 
 
 class Spools:
-    """The spools of one server. There are at most `limit`, and one more for a vetted request."""
+    """The spools of one server. There are at most `limit`, and one more for an authorized request."""
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
@@ -31,14 +31,15 @@ class Spools:
         self._worker = WorkerPool("http-spool")
 
     def open(
-        self, declared: int, progress: Callable[[OSError | None], None], *, is_vetted: bool
+        self, declared: int, progress: Callable[[OSError | None], None], *, is_authorized: bool
     ) -> Spool | None:
         """Opens a spool for a body of `declared` bytes (-1: unknown). Returns None if there are too many.
 
         `progress` is called after every write, with the error if it failed. Raises OSError if there is no
-        space for the body. A vetted request may exceed the limit by one, so that others cannot keep it out.
+        space for the body. An authorized request may exceed the limit by one, so that others cannot keep it
+        out.
         """
-        if self._open >= self.limit + is_vetted:
+        if self._open >= self.limit + is_authorized:
             return None
         if declared > FULL_BYTES and declared > (free := usable_bytes(tempfile.gettempdir())):
             raise no_space_error(declared, free)

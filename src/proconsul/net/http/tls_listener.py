@@ -24,7 +24,7 @@ from proconsul.net.tls import TlsStream, server_handshake
 log = logging.getLogger("proconsul.http")
 
 LINGER_S = 1.0
-"""How long a client may take to close its side. Closing earlier could destroy an unread answer."""
+"""How long a client may take to close its side. Closing earlier could destroy an unread response."""
 
 
 class TlsListener:
@@ -163,9 +163,9 @@ class _Transport:
             self._protocol.pause_writing()
             self._changed.set()
 
-    def writelines(self, portions: Iterable[bytes]) -> None:
-        for portion in portions:
-            self.write(portion)
+    def writelines(self, chunks: Iterable[bytes]) -> None:
+        for chunk in chunks:
+            self.write(chunk)
 
     def can_write_eof(self) -> bool:
         return True

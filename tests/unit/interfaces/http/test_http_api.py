@@ -188,7 +188,7 @@ def test_every_key_is_written_read_listed_and_deleted(key: str) -> None:
 @pytest.mark.parametrize(
     "target", ["/v1/kv/a?partition=x", "/v1/kv/a?ap=x", "/v1/health/service/web?peer=x"]
 )
-def test_a_partition_or_peer_is_refused_since_the_answer_would_be_of_this_datacenter(
+def test_a_partition_or_peer_is_refused_since_the_response_would_be_of_this_datacenter(
     target: str,
 ) -> None:
     api, agent = make()
@@ -323,7 +323,7 @@ def test_encodings_are_shared_and_never_stale() -> None:
     assert b'"Tags":["new"]' in get(api, "/v1/health/service/web").body
 
 
-def test_answers_older_than_max_stale_are_asked_of_the_leader() -> None:
+def test_responses_older_than_max_stale_are_asked_of_the_leader() -> None:
     api, agent = make()
     agent.answers[methods.CATALOG_LIST_NODES] = c.IndexedNodes(last_contact_ns=10**10, **META)
     answer = get(api, "/v1/catalog/nodes?max_stale=5s")

@@ -58,7 +58,7 @@ BODIES = {
 
 
 async def longest_pause(api: HttpApi, target: str, body: bytes) -> float:
-    """The most processor time that passed between two turns of the loop, in seconds."""
+    """The most processor time that passed between two loop iterations, in seconds."""
     pauses = [0.0]
 
     async def pulse() -> None:
@@ -135,7 +135,7 @@ def test_a_large_body_is_decoded_only_for_who_may_write(
 
 
 class Guarded(FakeAgent):
-    """An agent that knows one answer to all tokens."""
+    """An agent that knows one response to all tokens."""
 
     def __init__(self, answer: Authorizer | Exception) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""Answers with many rows: made in steps, in portions, with the same bytes as in one piece."""
+"""Responses with many rows: made in steps, in chunks, with the same bytes as in one buffer."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ COUNT = 300
 
 
 def whole(response: Response) -> bytes:
-    return b"".join(response.portions) or response.body
+    return b"".join(response.chunks) or response.body
 
 
 def named(number: int) -> str:
@@ -155,7 +155,7 @@ PATHS = (
 
 @pytest.mark.parametrize("pretty", [False, True])
 @pytest.mark.parametrize("path", PATHS)
-def test_portions_joined_are_what_one_piece_would_be(
+def test_chunks_joined_are_what_one_buffer_would_be(
     path: str, pretty: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     target = path + ("&" if "?" in path else "?") + "pretty" if pretty else path
@@ -170,18 +170,18 @@ def test_portions_joined_are_what_one_piece_would_be(
 
     long, short = asyncio.run(run())
     assert long.status == 200
-    assert long.portions or path.endswith("ui/node/n1")
+    assert long.chunks or path.endswith("ui/node/n1")
     assert whole(long) == whole(short)
     assert long.head == short.head
 
 
-def test_a_transaction_that_reads_much_answers_in_portions() -> None:
+def test_a_transaction_that_reads_much_answers_in_chunks() -> None:
     async def run() -> Response:
         api, _ = make(agent())
         return await ask(api, "PUT", "/v1/txn", '[{"KV":{"Verb":"get-tree","Key":""}}]')
 
     response = asyncio.run(run())
-    assert response.portions
+    assert response.chunks
     assert whole(response).startswith(b'{"Results":[{"KV":{"LockIndex":0,"Key":"\\u003cn0')
 
 
@@ -211,7 +211,7 @@ def test_any_document_has_the_bytes_of_its_plain_form(rows: Any, other: Any) -> 
         )
 
 
-def test_text_that_is_not_utf_8_is_replaced_in_long_answers_too() -> None:
+def test_text_that_is_not_utf_8_is_replaced_in_long_responses_too() -> None:
     many = ["a\udcff", "<"] * 100
     assert b"".join(encode_json(Rows(many))) == to_json(many)
 
@@ -224,12 +224,12 @@ def test_concurrent_equal_requests_share_one_encoding(path: str) -> None:
         found = agent()
         api, _ = make(found)
         first, *others = await asyncio.gather(*(ask(api, "GET", path) for _ in range(20)))
-        assert all(one.portions is first.portions for one in others)
+        assert all(one.chunks is first.chunks for one in others)
 
     asyncio.run(run())
 
 
-def test_an_answer_is_made_again_if_the_client_that_it_was_made_for_has_gone() -> None:
+def test_a_response_is_made_again_if_the_client_that_it_was_made_for_has_gone() -> None:
     async def run() -> None:
         found = agent()
         found.entries = {f"{n:05}": DirEntry.of(f"{n:05}", b"x") for n in range(20_000)}
@@ -245,7 +245,7 @@ def test_an_answer_is_made_again_if_the_client_that_it_was_made_for_has_gone() -
     asyncio.run(run())
 
 
-def test_an_equal_index_with_other_rows_is_another_answer() -> None:
+def test_an_equal_index_with_other_rows_is_another_response() -> None:
     async def run() -> None:
         found = agent()
         api, _ = make(found)
@@ -270,7 +270,7 @@ def test_large_bodies_are_compressed_on_a_thread_once_for_all() -> None:
         for one in packed:
             assert gzip.decompress(whole(one)) == plain_body
             assert b"Content-Encoding: gzip\r\n" in one.head
-            assert one.portions is packed[0].portions
+            assert one.chunks is packed[0].chunks
 
     asyncio.run(run())
 
@@ -280,13 +280,13 @@ def test_few_rows_with_large_values_are_many_bytes() -> None:
         found = FakeAgent()
         found.entries = {key: DirEntry.of(key, bytes(200_000)) for key in "abc"}
         api, _ = make(found)
-        assert (await ask(api, "GET", "/v1/kv/?recurse")).portions
+        assert (await ask(api, "GET", "/v1/kv/?recurse")).chunks
         assert (await ask(api, "GET", "/v1/kv/a?recurse")).body
 
     asyncio.run(run())
 
 
-def test_answers_that_cannot_be_compressed_in_time_are_sent_as_they_are(
+def test_responses_that_cannot_be_compressed_in_time_are_sent_as_they_are(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """While they wait they are in memory, and nobody counts them."""
@@ -298,12 +298,12 @@ def test_answers_that_cannot_be_compressed_in_time_are_sent_as_they_are(
         await asyncio.gather(*map(compressor.compress_long, answers))
         assert [len(answer.body) for answer in answers] == [0, 0, 100_000, 100_000, 100_000]
         await compressor.compress_long(answers[4])
-        assert answers[4].portions
+        assert answers[4].chunks
 
     asyncio.run(run())
 
 
-def test_long_questions_are_not_kept_with_their_answers() -> None:
+def test_long_queries_are_not_kept_with_their_responses() -> None:
     api, _ = make(agent())
     for _ in range(2):
         asyncio.run(ask(api, "GET", "/v1/catalog/nodes?unknown=" + "x" * 60_000))

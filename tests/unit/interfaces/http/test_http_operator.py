@@ -205,7 +205,9 @@ def test_sessions_have_consuls_defaults(agent: _Agent, api: HttpApi) -> None:
     assert (answer.status, answer.body) == (404, b"Session id 'x' not found")
 
 
-def test_who_may_not_restore_takes_no_room_from_those_who_may(agent: _Agent, api: HttpApi) -> None:
+def test_who_may_not_restore_takes_no_capacity_from_those_who_may(
+    agent: _Agent, api: HttpApi
+) -> None:
     def admit(target: bytes) -> Response | None:
         return api.admit(Request("PUT", target, ("127.0.0.1", 5)))
 

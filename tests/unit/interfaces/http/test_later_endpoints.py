@@ -25,14 +25,14 @@ EXACT = "/v1/connect/intentions/exact?source=a&destination=b"
 
 
 @pytest.mark.parametrize("allows", [True, False])
-def test_every_answer_names_the_default_policy(allows: bool) -> None:
+def test_every_response_names_the_default_policy(allows: bool) -> None:
     api, _ = make(default_policy_allows=allows)
     expected = b"X-Consul-Default-Acl-Policy: %b\r\n" % (b"allow" if allows else b"deny")
     for target in ("/v1/agent/members", "/v1/kv/none", "/v1/agent/service/none"):
         assert expected in get(api, target).head
 
 
-def test_answers_to_queries_say_that_no_stream_gave_them() -> None:
+def test_responses_to_queries_say_that_no_stream_gave_them() -> None:
     api, _ = make()
     assert b"X-Consul-Query-Backend: blocking-query\r\n" in get(api, "/v1/kv/none").head
     assert b"Query-Backend" not in get(api, "/v1/agent/members").head

@@ -1,4 +1,4 @@
-"""Which answers are remembered, for how long, and how many."""
+"""Which answers are cached, for how long, and how many."""
 
 from __future__ import annotations
 
@@ -46,12 +46,12 @@ async def _twice(http: HttpInMemory, path: str) -> None:
         await http.ask(path)
 
 
-def test_an_answer_is_remembered_when_its_request_comes_for_the_second_time() -> None:
+def test_a_response_is_cached_when_its_request_comes_for_the_second_time() -> None:
     async def test(http: HttpInMemory) -> None:
         first = await http.ask("/v1/kv/k")
-        assert http.recall("/v1/kv/k") is None
+        assert http.lookup("/v1/kv/k") is None
         await http.ask("/v1/kv/k")
-        again = http.recall("/v1/kv/k")
+        again = http.lookup("/v1/kv/k")
         assert again is not None
         assert (again.status, again.head, again.body) == (200, first.head, first.body)
 
@@ -87,7 +87,7 @@ def _move(http: HttpInMemory) -> None:
         ("catalog/nodes?near=web", lambda _http: None, _move),
     ],
 )
-def test_an_answer_survives_writes_that_change_neither_its_value_nor_its_index(
+def test_a_response_survives_writes_that_change_neither_its_value_nor_its_index(
     path: str, survived: Callable[[HttpInMemory], None], ending: Callable[[HttpInMemory], None]
 ) -> None:
     async def test(http: HttpInMemory) -> None:
@@ -95,9 +95,9 @@ def test_an_answer_survives_writes_that_change_neither_its_value_nor_its_index(
         _register("web")(http)
         await _twice(http, f"/v1/{path}")
         survived(http)
-        assert http.recall(f"/v1/{path}") is not None
+        assert http.lookup(f"/v1/{path}") is not None
         ending(http)
-        assert http.recall(f"/v1/{path}") is None
+        assert http.lookup(f"/v1/{path}") is None
 
     _run(test)
 
@@ -108,9 +108,9 @@ def test_a_list_of_keys_ends_after_many_writes_elsewhere() -> None:
         await _twice(http, "/v1/kv/a/?keys")
         for number in range(COMMITS_COMPARED_MAX):
             http.put("other", b"%d" % number)
-        assert http.recall("/v1/kv/a/?keys") is not None
+        assert http.lookup("/v1/kv/a/?keys") is not None
         http.put("other", b"")
-        assert http.recall("/v1/kv/a/?keys") is None
+        assert http.lookup("/v1/kv/a/?keys") is None
 
     _run(test)
 
@@ -129,9 +129,9 @@ def test_a_missing_service_is_found_as_soon_as_it_exists_under_a_name_that_may_b
         for _ in range(2):
             answer = await http.ask("/v1/health/service/web", "t1")
         assert answer.body == b"[]"
-        assert http.recall("/v1/health/service/web", "t1") is not None
+        assert http.lookup("/v1/health/service/web", "t1") is not None
         _register("Web")(http)
-        assert http.recall("/v1/health/service/web", "t1") is None
+        assert http.lookup("/v1/health/service/web", "t1") is None
         assert (await http.ask("/v1/health/service/web", "t1")).body != b"[]"
 
     _run(test, acls=True)
@@ -149,23 +149,23 @@ def test_a_missing_service_is_found_as_soon_as_it_exists_under_a_name_that_may_b
     ],
     ids=["steps down", "is not whole", "leaves", "other token", "rpc_rate", "request_limits"],
 )
-def test_what_ends_an_answer(change: Callable[[HttpInMemory], None]) -> None:
+def test_what_ends_a_response(change: Callable[[HttpInMemory], None]) -> None:
     async def test(http: HttpInMemory) -> None:
         await _twice(http, "/v1/kv/k")
-        assert http.recall("/v1/kv/k") is not None
+        assert http.lookup("/v1/kv/k") is not None
         change(http)
-        assert http.recall("/v1/kv/k") is None
+        assert http.lookup("/v1/kv/k") is None
 
     _run(test)
 
 
-def test_a_follower_tells_the_present_age_of_a_stale_answer() -> None:
+def test_a_follower_tells_the_present_age_of_a_stale_response() -> None:
     async def test(http: HttpInMemory) -> None:
         http.is_leader = False
         await _twice(http, "/v1/kv/k?stale")
         for age_ms, is_known in ((3, b"true"), (70, b"false")):
             http.age_ns = age_ms * 1_000_000
-            answer = http.recall("/v1/kv/k?stale")
+            answer = http.lookup("/v1/kv/k?stale")
             assert answer is not None
             expected = b"X-Consul-Knownleader: %b\r\nX-Consul-Lastcontact: %d\r\n"
             assert expected % (is_known, age_ms) in answer.head
@@ -180,17 +180,17 @@ def test_a_follower_tells_the_present_age_of_a_stale_answer() -> None:
         "/v1/operator/raft/configuration", "/v1/kv/" + "k" * REQUEST_BYTES_MAX,
     ],
 )  # fmt: skip
-def test_what_is_never_remembered(path: str) -> None:
+def test_what_is_never_cached(path: str) -> None:
     async def test(http: HttpInMemory) -> None:
         http.context.raft.leader = None
         for _ in range(4):
             await http.ask(path)
-        assert len(http.remembered) == 0
+        assert len(http.cache) == 0
 
     _run(test)
 
 
-def test_a_remembered_answer_counts_like_any_other() -> None:
+def test_a_cached_response_counts_like_any_other() -> None:
     async def test(http: HttpInMemory) -> None:
         def counts() -> dict[str, int]:
             summary = http.metrics.summary()
@@ -199,7 +199,7 @@ def test_a_remembered_answer_counts_like_any_other() -> None:
         path = "/v1/catalog/service/web"
         await _twice(http, path)
         before = counts()
-        assert http.recall(path) is not None
+        assert http.lookup(path) is not None
         assert counts() == {name: count // 2 * 3 for name, count in before.items()}
         assert "consul.http.GET.v1.catalog.service._" in before
         assert "consul.catalog.service.query" in before
@@ -207,23 +207,23 @@ def test_a_remembered_answer_counts_like_any_other() -> None:
     _run(test)
 
 
-def test_memory_is_bounded_and_the_least_recently_used_answer_makes_room() -> None:
+def test_memory_is_bounded_and_the_least_recently_used_response_is_evicted() -> None:
     async def test(http: HttpInMemory) -> None:
         http.put("large", bytes(200_000 // ENTRY_FRACTION))
         await _twice(http, "/v1/kv/large?raw")
-        assert len(http.remembered) == 0
+        assert len(http.cache) == 0
         await _twice(http, "/v1/kv/k")
         for number in range(200):
             await _twice(http, f"/v1/kv/k?{number}")
-            assert http.recall("/v1/kv/k") is not None
-        assert 10 < len(http.remembered) < 100
-        assert http.recall("/v1/kv/k?0") is None
-        assert http.recall("/v1/kv/k?199") is not None
+            assert http.lookup("/v1/kv/k") is not None
+        assert 10 < len(http.cache) < 100
+        assert http.lookup("/v1/kv/k?0") is None
+        assert http.lookup("/v1/kv/k?199") is not None
 
     _run(test, bytes_max=200_000)
 
 
-def test_work_that_a_request_leaves_behind_changes_nothing_about_its_answer() -> None:
+def test_work_that_a_request_leaves_behind_changes_nothing_about_its_response() -> None:
     """Tasks have the context of the request that started them."""
 
     async def test(http: HttpInMemory) -> None:
@@ -253,12 +253,12 @@ def test_work_that_a_request_leaves_behind_changes_nothing_about_its_answer() ->
         ("/v1/query/shuffled/execute", False),
     ],
 )
-def test_equal_requests_share_an_answer_unless_it_waits_or_differs(
+def test_equal_requests_share_a_response_unless_it_waits_or_differs(
     path: str, is_shared: bool
 ) -> None:
     async def run() -> None:
         http = HttpInMemory()
-        assert http.remembered.may_share(http.received(path, "")) == is_shared
+        assert http.cache.may_share(http.received(path, "")) == is_shared
 
     asyncio.run(run())
 
@@ -275,11 +275,11 @@ def test_equal_requests_share_an_answer_unless_it_waits_or_differs(
         ("/v1/health/service/web?cached&index=5", False),
     ],
 )
-def test_equal_blocking_queries_wait_together_unless_their_answers_differ(
+def test_equal_blocking_queries_wait_together_unless_their_responses_differ(
     path: str, waits_together: bool
 ) -> None:
     async def run() -> None:
         http = HttpInMemory()
-        assert http.remembered.may_wait_together(http.received(path, "")) == waits_together
+        assert http.cache.may_wait_together(http.received(path, "")) == waits_together
 
     asyncio.run(run())

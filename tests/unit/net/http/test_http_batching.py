@@ -1,4 +1,4 @@
-"""Equal reads that arrive in one turn of the event loop."""
+"""Equal reads that arrive in one loop iteration."""
 
 from __future__ import annotations
 
@@ -37,11 +37,11 @@ def three_clients(
 ) -> list[Client]:
     use_clock(float)
     rules = Mock(
-        recall=lambda _: {},
+        lookup=lambda _: {},
         may_share=lambda _: may_share and not blocks,
         may_wait_together=lambda _: blocks,
     )
-    server.repeats = GetBatcher(server, rules)
+    server.batcher = GetBatcher(server, rules)
     return [Client(server, request) for _ in range(3)]
 
 

@@ -45,7 +45,7 @@ def test_a_flood_of_requests_is_spread_over_loop_iterations(clients: int, pipeli
 
 
 def test_a_client_can_read_why_its_body_is_refused_while_it_still_sends_it() -> None:
-    """A reset would end `sendall`, and could destroy the answer."""
+    """A reset would end `sendall`, and could destroy the response."""
 
     async def body(_world: World, _server: HttpServer, connect: Any) -> None:
         reader, writer = await connect()
@@ -62,7 +62,7 @@ def test_a_client_can_read_why_its_body_is_refused_while_it_still_sends_it() -> 
     serve(body, linger_s=15)
 
 
-def test_refused_bodies_are_discarded_a_few_reads_in_each_turn_of_the_loop() -> None:
+def test_refused_bodies_are_discarded_a_few_reads_in_each_loop_iteration() -> None:
     async def run() -> None:
         server = HttpServer(lambda _: Response(200), admit=lambda _: Response(403))
         transports = [
@@ -171,7 +171,7 @@ def test_bodies_of_requests_that_are_being_answered_count_too() -> None:
     serve(body, received_bytes_max=100_000)
 
 
-def test_a_connection_whose_requests_were_dropped_ends_with_the_answer_under_way() -> None:
+def test_a_connection_whose_requests_were_dropped_ends_with_the_response_in_flight() -> None:
     """What comes next would begin in the middle of a request."""
 
     async def body(world: World, server: HttpServer, connect: Any) -> None:
@@ -230,7 +230,7 @@ def test_time_limits_hold_for_a_request_that_was_half_sent_behind_another() -> N
     serve(body, header_timeout_s=0.2, body_timeout_s=0.2)
 
 
-def test_one_large_answer_for_many_clients_is_in_memory_once() -> None:
+def test_one_large_response_for_many_clients_is_in_memory_once() -> None:
     async def body(world: World, server: HttpServer, connect: Any) -> None:
         for _ in range(5):
             _, writer = await connect()
@@ -245,7 +245,7 @@ def test_one_large_answer_for_many_clients_is_in_memory_once() -> None:
     serve(body)
 
 
-def test_of_too_many_unread_answers_those_go_that_are_taken_most_slowly() -> None:
+def test_of_too_many_unread_responses_those_go_that_are_taken_most_slowly() -> None:
     async def body(world: World, server: HttpServer, connect: Any) -> None:
         async def ask() -> Any:
             reader, writer = await connect()
@@ -277,14 +277,14 @@ def test_a_limit_of_connections_that_is_not_positive_is_none(limit: int) -> None
     serve(body, connections_per_client_max=limit)
 
 
-def test_large_answers_arrive_whole_in_portions_and_in_one_piece() -> None:
-    portions = tuple(bytes([number]) * 50_000 for number in range(100))
+def test_large_responses_arrive_whole_in_chunks_and_in_one_buffer() -> None:
+    chunks = tuple(bytes([number]) * 50_000 for number in range(100))
 
     async def run() -> None:
         def handle(request: Request) -> Response:
             if request.target == b"/portions":
-                return Response(200, portions=portions)
-            return Response(200, b"".join(portions))
+                return Response(200, chunks=chunks)
+            return Response(200, b"".join(chunks))
 
         server = HttpServer(handle)
         host, port = await server.listen_tcp("127.0.0.1", 0)
@@ -294,14 +294,14 @@ def test_large_answers_arrive_whole_in_portions_and_in_one_piece() -> None:
         for target in (b"/portions", b"/whole"):
             writer.write(b"GET %b HTTP/1.1\r\n\r\n" % target * 2)
             for _ in range(2):
-                assert (await response(reader))[1] == b"".join(portions)
+                assert (await response(reader))[1] == b"".join(chunks)
         writer.close()
         await server.aclose(0)
 
     uvloop.run(run())
 
 
-def test_a_fast_client_too_gets_a_large_answer_over_several_turns_of_the_loop() -> None:
+def test_a_fast_client_too_gets_a_large_response_over_several_loop_iterations() -> None:
     """TLS encrypts all that it is given in one go."""
 
     async def run() -> None:
@@ -309,7 +309,7 @@ def test_a_fast_client_too_gets_a_large_answer_over_several_turns_of_the_loop() 
         server = HttpServer(lambda _request: Response(200, bytes(8 << 20)))
         connection = HttpConnection(server)
         transport = Mock(asyncio.Transport, get_extra_info={"sslcontext": "TLS"}.get)
-        transport.writelines = lambda portions: written.append(sum(map(len, portions)))
+        transport.writelines = lambda chunks: written.append(sum(map(len, chunks)))
         connection.connection_made(transport)
         connection.data_received(GET % 1)
         while connection._outgoing.unfinished:
@@ -352,7 +352,7 @@ def test_a_client_with_many_connections_does_not_keep_another_one_waiting() -> N
     assert answered.index("modest") <= 2
 
 
-def test_the_tasks_of_requests_that_wake_together_continue_in_several_turns() -> None:
+def test_the_tasks_of_requests_that_wake_together_continue_in_several_loop_iterations() -> None:
     async def run() -> None:
         gate, waiting, answered = asyncio.Event(), list[Request](), list[Request]()
 

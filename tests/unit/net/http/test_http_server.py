@@ -202,7 +202,7 @@ def test_disconnect_cancels_the_waiting_request() -> None:
     serve(body, half_close_grace_s=0.1)
 
 
-def test_half_close_still_gets_the_answer() -> None:
+def test_half_close_still_gets_the_response() -> None:
     async def body(world: World, server: HttpServer, connect: Any) -> None:
         reader, writer = await connect()
         writer.write(b"GET /wait HTTP/1.1\r\n\r\n")
@@ -247,7 +247,7 @@ def test_too_many_connections_of_one_client() -> None:
     serve(body, connections_per_client_max=2)
 
 
-def test_shutdown_ends_waiting_requests_with_an_answer() -> None:
+def test_shutdown_ends_waiting_requests_with_a_response() -> None:
     async def body(world: World, server: HttpServer, connect: Any) -> None:
         idle, _ = await connect()
         reader, writer = await connect()
@@ -318,7 +318,7 @@ def test_unix_socket_replaces_a_stale_one_only(tmp_path: Path) -> None:
     uvloop.run(run())
 
 
-def test_a_client_that_is_gone_at_once_leaves_no_coroutine_behind() -> None:
+def test_a_client_that_is_gone_immediately_leaves_no_coroutine_behind() -> None:
     """What a handler returned begins before it is cancelled, or Python would complain of it."""
     begun: list[bool] = []
 
@@ -343,11 +343,11 @@ def test_a_client_that_is_gone_at_once_leaves_no_coroutine_behind() -> None:
     asyncio.run(run())
 
 
-def test_only_a_request_that_arrives_at_once_and_alone_is_answered_without_parsing() -> None:
+def test_only_a_request_that_arrives_whole_and_alone_is_answered_without_parsing() -> None:
     async def body(world: World, server: HttpServer, connect: Any) -> None:
         known = b"GET /known HTTP/1.1\r\nHost: x\r\n\r\n"
-        server.repeats = GetBatcher(
-            server, Mock(recall=lambda _: {known: Response(200, b"recalled")})
+        server.batcher = GetBatcher(
+            server, Mock(lookup=lambda _: {known: Response(200, b"recalled")})
         )
         reader, writer = await connect()
 

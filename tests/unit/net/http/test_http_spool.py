@@ -33,7 +33,7 @@ def serve(body: Callable[[HttpServer, Connect], Awaitable[None]], **limits: Any)
             handle,
             admit=lambda request: Response(405) if request.method == "POST" else None,
             spools=lambda request: request.target == b"/spool",
-            is_vetted=lambda request: bool(request.header(b"vetted")),
+            is_authorized=lambda request: bool(request.header(b"vetted")),
             limits=HttpLimits(**limits),
         )
         host, port = await server.listen_tcp("127.0.0.1", 0)
@@ -112,7 +112,7 @@ def test_what_is_not_admitted_is_not_kept_however_large() -> None:
     serve(body)
 
 
-def test_only_a_few_are_received_at_once() -> None:
+def test_only_a_few_are_received_concurrently() -> None:
     async def body(server: HttpServer, connect: Connect) -> None:
         before = files()
         held = [await connect() for _ in range(2)]
@@ -135,7 +135,7 @@ def test_only_a_few_are_received_at_once() -> None:
     serve(body)
 
 
-def test_a_body_for_which_there_is_no_room_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_body_for_which_there_is_no_capacity_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     async def body(server: HttpServer, connect: Connect) -> None:
         for request in (
             announce(5_000_001),

@@ -79,7 +79,7 @@ def test_requests_are_answered(tmp_path: Path, loop: Callable[..., Any]) -> None
 
 
 @pytest.mark.parametrize("loop", [asyncio.run, uvloop.run])
-def test_a_slow_client_gets_all_of_a_large_last_answer(
+def test_a_slow_client_gets_all_of_a_large_last_response(
     tmp_path: Path, loop: Callable[..., Any]
 ) -> None:
     body = bytes(range(256)) * 80_000
@@ -95,7 +95,7 @@ def test_a_slow_client_gets_all_of_a_large_last_answer(
     serve(tmp_path, test, loop=loop, body=body)
 
 
-def test_a_client_that_vanishes_during_its_answer_leaves_no_connection(tmp_path: Path) -> None:
+def test_a_client_that_vanishes_during_its_response_leaves_no_connection(tmp_path: Path) -> None:
     async def test(server: HttpServer, port: int) -> None:
         _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=client_context())
         writer.write(b"GET / HTTP/1.1\r\n\r\n")
@@ -132,7 +132,7 @@ def test_a_client_that_closes_its_side_is_not_waited_for(tmp_path: Path) -> None
     serve(tmp_path, test, half_close_grace_s=3600)
 
 
-def test_many_handshakes_at_once_do_not_hold_the_loop(tmp_path: Path) -> None:
+def test_many_handshakes_concurrently_do_not_hold_the_loop(tmp_path: Path) -> None:
     longest: list[float] = []
 
     async def test(server: HttpServer, port: int) -> None:

@@ -20,7 +20,7 @@ from proconsul.interfaces.http.errors import ACL_NOT_FOUND, HttpError, translate
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
-from proconsul.interfaces.http.responses import NO_ANSWER_HEAD, text_answer
+from proconsul.interfaces.http.responses import FAILED_QUERY_HEAD, text_response
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method, RequestT, ResponseT
@@ -38,7 +38,7 @@ def with_acls(handler: Handler) -> Handler:
 
     async def guarded(api: HttpApi, req: ApiRequest) -> Response:
         if not api.config.acls_enabled:
-            return text_answer(401, ACL_DISABLED)
+            return text_response(401, ACL_DISABLED)
         return await handler(api, req)
 
     return guarded
@@ -57,13 +57,15 @@ async def decoded(api: HttpApi, read: Callable[[bytes], R], req: ApiRequest, nou
         raise refused(f"{noun} decoding failed: {undecodable(error)}") from None
 
 
-async def asked(api: HttpApi, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
+async def call_acl(
+    api: HttpApi, method: Method[RequestT, ResponseT], request: RequestT
+) -> ResponseT:
     """Makes the RPC of a query. Its errors carry the headers of a query, too."""
     try:
         return await api.agent.rpc(method, request)
     except (ProconsulError, TimeoutError) as error:
         found = translate(error)
-        raise HttpError(found.status, found.text, found.head + NO_ANSWER_HEAD) from error
+        raise HttpError(found.status, found.text, found.head + FAILED_QUERY_HEAD) from error
 
 
 def found_or_403(api: HttpApi, req: ApiRequest, row: Any, out: Any) -> Response:
@@ -109,7 +111,7 @@ async def replication(api: HttpApi, req: ApiRequest) -> Response:
 async def policies(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/policies"""
     request = r.ACLPolicyListRequest(**query_options(req, api.config))
-    out = await asked(api, methods.ACL_POLICY_LIST, request)
+    out = await call_acl(api, methods.ACL_POLICY_LIST, request)
     rows = Rows(out.policies or (), json_view)
     return api.json(req, rows, api.meta(out))
 
@@ -148,7 +150,7 @@ async def policy_by_name(api: HttpApi, req: ApiRequest) -> Response:
 
 async def _read_policy(api: HttpApi, req: ApiRequest, **selector: Any) -> Response:
     request = r.ACLPolicyGetRequest(**selector, **query_options(req, api.config))
-    out = await asked(api, methods.ACL_POLICY_READ, request)
+    out = await call_acl(api, methods.ACL_POLICY_READ, request)
     return found_or_403(api, req, out.policy, out)
 
 
@@ -164,7 +166,7 @@ async def _set_policy(api: HttpApi, req: ApiRequest, row: t.ACLPolicy) -> Respon
 async def roles(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/roles"""
     request = r.ACLRoleListRequest(policy=req.first("policy"), **query_options(req, api.config))
-    out = await asked(api, methods.ACL_ROLE_LIST, request)
+    out = await call_acl(api, methods.ACL_ROLE_LIST, request)
     return api.json(req, Rows(out.roles or (), json_view), api.meta(out))
 
 
@@ -196,7 +198,7 @@ async def role_by_name(api: HttpApi, req: ApiRequest) -> Response:
 
 async def _read_role(api: HttpApi, req: ApiRequest, **selector: Any) -> Response:
     request = r.ACLRoleGetRequest(**selector, **query_options(req, api.config))
-    out = await asked(api, methods.ACL_ROLE_READ, request)
+    out = await call_acl(api, methods.ACL_ROLE_READ, request)
     if out.role is None:
         return Response(404)
     return api.json(req, json_view(out.role), api.meta(out))
@@ -219,7 +221,7 @@ async def rules(api: HttpApi, req: ApiRequest) -> Response:
     request = r.ACLBindingRuleListRequest(
         auth_method=req.first("authmethod"), **query_options(req, api.config)
     )
-    out = await asked(api, methods.ACL_BINDING_RULE_LIST, request)
+    out = await call_acl(api, methods.ACL_BINDING_RULE_LIST, request)
     return api.json(req, Rows(out.binding_rules or (), json_view), api.meta(out))
 
 
@@ -231,7 +233,7 @@ async def rule(api: HttpApi, req: ApiRequest) -> Response:
         raise refused("Missing binding rule ID")
     options = query_options(req, api.config)
     request = r.ACLBindingRuleGetRequest(binding_rule_id=req.rest, **options)
-    out = await asked(api, methods.ACL_BINDING_RULE_READ, request)
+    out = await call_acl(api, methods.ACL_BINDING_RULE_READ, request)
     if out.binding_rule is None:
         return Response(404)
     return api.json(req, json_view(out.binding_rule), api.meta(out))
@@ -240,7 +242,7 @@ async def rule(api: HttpApi, req: ApiRequest) -> Response:
 async def auth_methods(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/auth-methods"""
     request = r.ACLAuthMethodListRequest(**query_options(req, api.config))
-    out = await asked(api, methods.ACL_AUTH_METHOD_LIST, request)
+    out = await call_acl(api, methods.ACL_AUTH_METHOD_LIST, request)
     rows = [json_view(row) for row in out.auth_methods or ()]
     return api.json(req, rows, api.meta(out))
 
@@ -253,7 +255,7 @@ async def auth_method(api: HttpApi, req: ApiRequest) -> Response:
         raise refused("Missing auth method name")
     options = query_options(req, api.config)
     request = r.ACLAuthMethodGetRequest(auth_method_name=req.rest, **options)
-    out = await asked(api, methods.ACL_AUTH_METHOD_READ, request)
+    out = await call_acl(api, methods.ACL_AUTH_METHOD_READ, request)
     if out.auth_method is None:
         return Response(404)
     return api.json(req, json_view(out.auth_method), api.meta(out))
@@ -267,7 +269,7 @@ async def translate_rules(api: HttpApi, req: ApiRequest) -> Response:
 
     try:
         rules = req.request.body.decode("utf-8", "replace")
-        return text_answer(200, await compute(translate_legacy_rules, rules))
+        return text_response(200, await compute(translate_legacy_rules, rules))
     except RulesError as error:
         raise refused(str(error)) from None
 
@@ -278,7 +280,7 @@ async def translate_token(api: HttpApi, req: ApiRequest) -> Response:
         raise refused("Missing token ID")
     options = query_options(req, api.config) | {"min_query_index": 0}
     request = r.ACLTokenGetRequest(token_id=req.rest, token_id_type=t.ID_ACCESSOR, **options)
-    out = await asked(api, methods.ACL_TOKEN_READ, request)
+    out = await call_acl(api, methods.ACL_TOKEN_READ, request)
     if out.token is None:
         raise HttpError(403, ACL_NOT_FOUND, api.meta(out))
     if not out.token.rules:
@@ -288,11 +290,11 @@ async def translate_token(api: HttpApi, req: ApiRequest) -> Response:
 
     try:
         translated = await compute(translate_legacy_rules, out.token.rules)
-        return text_answer(200, translated, api.meta(out))
+        return text_response(200, translated, api.meta(out))
     except RulesError as error:
         raise HttpError(500, f"Failed to parse legacy rules: {error}", api.meta(out)) from None
 
 
-async def no_logins(_api: HttpApi, _ask: ApiRequest) -> Response:  # noqa: ASYNC124 - as all handlers
+async def no_logins(_api: HttpApi, _req: ApiRequest) -> Response:  # noqa: ASYNC124 - as all handlers
     """Refuses writes of auth methods and binding rules, login and logout."""
     raise HttpError(501, "auth methods are not supported yet: give out tokens instead")

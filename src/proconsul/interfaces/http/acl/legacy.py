@@ -18,13 +18,13 @@ from proconsul.domain.golang.decode import decode_json
 from proconsul.domain.golang.parse import GoDecodeError, kind_of, parse_json
 from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.interfaces.http.acl.endpoints import asked
+from proconsul.interfaces.http.acl.endpoints import call_acl
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
-from proconsul.interfaces.http.responses import text_answer
+from proconsul.interfaces.http.responses import text_response
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.util.goquote import go_quote
@@ -80,19 +80,19 @@ async def clone(api: HttpApi, req: ApiRequest) -> Response:
         raise HttpError(403, PERMISSION_DENIED, api.meta(out))
     copy = replace(out.acls[0], id="")
     request = r.ACLRequest(op="set", acl=copy, **_primary(api), token=api.token(req))
-    return api.json(req, {"ID": await asked(api, methods.ACL_APPLY, request)}, api.meta(out))
+    return api.json(req, {"ID": await call_acl(api, methods.ACL_APPLY, request)}, api.meta(out))
 
 
 async def every(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/list"""
     request = DCSpecificRequest(**_options(api, req))
-    out = await asked(api, methods.ACL_LIST, request)
+    out = await call_acl(api, methods.ACL_LIST, request)
     return api.json(req, Rows(out.acls or (), json_view), api.meta(out))
 
 
 async def _get(api: HttpApi, req: ApiRequest) -> r.IndexedACLs:
     request = r.ACLSpecificRequest(acl=_named(req), **_options(api, req))
-    return await asked(api, methods.ACL_GET, request)
+    return await call_acl(api, methods.ACL_GET, request)
 
 
 def _options(api: HttpApi, req: ApiRequest) -> dict[str, Any]:
@@ -112,7 +112,7 @@ def _named(req: ApiRequest) -> str:
 async def agent_token(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/agent/token/:kind"""
     if not api.config.acls_enabled:
-        return text_answer(401, ACL_DISABLED)
+        return text_response(401, ACL_DISABLED)
     if not (await api.agent.access.authorizer(api.token(req))).agent_write(api.config.node_name):
         raise PermissionDeniedError
     try:

@@ -84,7 +84,8 @@ async def _other_token(api: HttpApi, accessor: str, options: dict[str, Any]) -> 
 async def _policies(
     api: HttpApi, token: t.ACLToken, options: dict[str, Any], *, is_own: bool
 ) -> list[t.ACLPolicy]:
-    """Returns the policies that are valid in the datacenter. A token needs no rights to resolve its own."""
+    """Returns the policies that are valid in the datacenter. A token needs no permissions to resolve its
+    own."""
     if not identities.has_links(token):
         return [embedded] if (embedded := identities.embedded_policy(token)) else []
     read_roles = methods.ACL_ROLE_RESOLVE if is_own else methods.ACL_ROLE_BATCH_READ

@@ -21,7 +21,7 @@ from proconsul.domain.golang.parse import GoDecodeError, parse_json
 from proconsul.domain.json_view import json_view
 from proconsul.interfaces.http.acl import views
 from proconsul.interfaces.http.acl.endpoints import (
-    asked,
+    call_acl,
     decoded,
     found_or_403,
     refused,
@@ -45,7 +45,7 @@ async def tokens(api: HttpApi, req: ApiRequest) -> Response:
         auth_method=req.first("authmethod"),
         **query_options(req, api.config),
     )
-    out = await asked(api, methods.ACL_TOKEN_LIST, request)
+    out = await call_acl(api, methods.ACL_TOKEN_LIST, request)
     found = out.tokens or []
     if service := req.first("servicename"):  # servers of Consul 1.8 do not know this filter
         found = [token for token in found if _is_of_service(token, service)]
@@ -92,7 +92,7 @@ async def own_token(api: HttpApi, req: ApiRequest) -> Response:
 
 async def _read_token(api: HttpApi, req: ApiRequest, **selector: Any) -> Response:
     request = r.ACLTokenGetRequest(**selector, **query_options(req, api.config))
-    out = await asked(api, methods.ACL_TOKEN_READ, request)
+    out = await call_acl(api, methods.ACL_TOKEN_READ, request)
     return found_or_403(api, req, out.token, out)
 
 
@@ -100,7 +100,7 @@ async def _read_expanded(api: HttpApi, req: ApiRequest, accessor: str) -> Respon
     """Returns a token with the policies and roles that it links, for clients since Consul 1.11."""
     options = query_options(req, api.config)
     request = r.ACLTokenGetRequest(token_id=accessor, token_id_type=t.ID_ACCESSOR, **options)
-    out = await asked(api, methods.ACL_TOKEN_READ, request)
+    out = await call_acl(api, methods.ACL_TOKEN_READ, request)
     if out.token is None:
         return found_or_403(api, req, None, out)
     options |= {"min_query_index": 0}
@@ -120,7 +120,7 @@ async def _linked_roles(api: HttpApi, row: t.ACLToken, options: dict[str, Any]) 
     roles = []
     for link in row.roles or ():
         wanted = r.ACLRoleGetRequest(role_id=link.id, **options)
-        if role := (await asked(api, methods.ACL_ROLE_READ, wanted)).role:
+        if role := (await call_acl(api, methods.ACL_ROLE_READ, wanted)).role:
             roles.append(role)
         await asyncio.sleep(0)  # a server answers its own agent without a pause
     return roles
@@ -136,7 +136,7 @@ async def _linked_policies(
             if link.id not in seen:
                 seen.add(link.id)
                 wanted = r.ACLPolicyGetRequest(policy_id=link.id, **options)
-                if policy := (await asked(api, methods.ACL_POLICY_READ, wanted)).policy:
+                if policy := (await call_acl(api, methods.ACL_POLICY_READ, wanted)).policy:
                     policies.append(policy)
                 await asyncio.sleep(0)
         await asyncio.sleep(0)
