@@ -7,6 +7,7 @@ import json
 from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from envoy.config.core.v3.health_check_pb2 import HEALTHY
@@ -26,6 +27,7 @@ from proconsul.domain.prepared_query import PreparedQueryExecuteResponse
 from proconsul.envoy.resources import CLUSTER, ENDPOINT, LISTENER, ResourceSet
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
+from proconsul.runtime.workers import compute
 from proconsul.testing import virtual_time
 from proconsul.testing.waiting import until
 from proconsul.util.errors import RemoteError
@@ -98,6 +100,22 @@ def test_an_upstream_whose_query_hangs_stays_as_it_is_and_delays_no_other() -> N
         agent.state.add_service(sidecar(replace(TO_ODD, config={"protocol": "http"}), TO_DB), "own")
         assert await follows_db(agent, seen)
         assert seen[-1].of_type(LISTENER) == seen[0].of_type(LISTENER)
+
+    run(test)
+
+
+@pytest.mark.parametrize(("instances", "on_thread"), [(10, False), (1000, True)])
+def test_only_large_configurations_are_built_on_a_thread(
+    instances: int, on_thread: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("proconsul.agent.proxies.source.compute", spy := AsyncMock(wraps=compute))
+    rows = [sidecar_row("db", f"10.1.{n // 250}.{n % 250}") for n in range(instances)]
+
+    async def test(agent: Agent) -> None:
+        agent.servers.set("db.dc1", c.IndexedCheckServiceNodes(nodes=rows))
+        seen = await served(agent, sidecar(TO_DB))
+        assert (len(healthy(seen[-1])), spy.called) == (instances, on_thread)
+        assert await follows_db(agent, seen)
 
     run(test)
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from functools import partial
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -34,7 +35,7 @@ from proconsul.envoy.registrations import endpoint_of, endpoints_of, exposes_ser
 from proconsul.envoy.settings import Settings
 from proconsul.envoy.tls import Leaf, Trust
 from proconsul.rpc import methods
-from proconsul.runtime.scheduler import run_steps
+from proconsul.runtime.workers import compute
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
 
@@ -103,7 +104,9 @@ async def chain(
     response = await query.next(methods.DISCOVERY_CHAIN_GET, replace(overrides, name=service))
     if response.chain is None:
         raise ProconsulError("the response has no discovery chain")
-    return await run_steps(usable_chain(response.chain, shares_routes=shares_routes))
+    if not (response.chain.nodes or {})[response.chain.start_node].routes:
+        return response.chain
+    return await compute(partial(usable_chain, response.chain, shares_routes=shares_routes))
 
 
 async def gateway_mode(query: ProxyQuery, kind: str, name: str) -> str:

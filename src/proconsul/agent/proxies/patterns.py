@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from proconsul.domain.config_entries.kinds import ServiceRoute, ServiceRouteHTTPMatch
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.regexp import RegexpError, compile_regexp
-from proconsul.util.steps import Steps
 
 log = logging.getLogger("proconsul.proxycfg")
 
@@ -23,17 +22,15 @@ PARAMETER_BYTES_MAX = 1024
 
 def usable_chain(
     chain: CompiledDiscoveryChain, *, shares_routes: bool = False
-) -> Steps[CompiledDiscoveryChain]:
+) -> CompiledDiscoveryChain:
     """Returns the chain without routes that Envoy would reject.
 
     With `shares_routes`, a rejection would hit other services, so routes that we cannot check go, too.
     """
     nodes, usable = chain.nodes or {}, []
     router = nodes[chain.start_node]
-    if not router.routes:
-        return chain
-    for route in router.routes:
-        if route.definition and (problem := (yield from _problem(route.definition, shares_routes))):
+    for route in router.routes or ():
+        if route.definition and (problem := _problem(route.definition, shares_routes)):
             name = chain.service_name
             log.error("a route is left out, so correct the service-router of %s: %s", name, problem)
         else:
@@ -41,7 +38,7 @@ def usable_chain(
     return replace(chain, nodes={**nodes, chain.start_node: replace(router, routes=usable)})
 
 
-def _problem(route: ServiceRoute, shares_routes: bool) -> Steps[str]:
+def _problem(route: ServiceRoute, shares_routes: bool) -> str:
     """Returns what is wrong with a route, or ""."""
     match = (route.match and route.match.http) or ServiceRouteHTTPMatch()
     if route.destination and not route.destination.prefix_rewrite.isprintable():
@@ -55,11 +52,9 @@ def _problem(route: ServiceRoute, shares_routes: bool) -> Steps[str]:
         if not header.name.isprintable():
             return f"{header.name!r} is not the name of a header"
         expressions.append(header.regex)
-    for expression in expressions:
-        yield
+    for expression in filter(None, expressions):
         try:
-            if expression:
-                compile_regexp(expression)
+            compile_regexp(expression)
         except RegexpError as error:
             # Envoy takes larger expressions than we do.
             if shares_routes or not error.may_be_valid:
