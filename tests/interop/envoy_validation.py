@@ -22,7 +22,7 @@ from proconsul.envoy.resources import (
     ROUTE,
     SECRET,
     ResourceSet,
-    packed,
+    pack,
 )
 
 _AGENT = {
@@ -56,10 +56,10 @@ def validation_errors(resources: ResourceSet, folder: Path) -> str:
     for resource in resources.of_type(LISTENER).values():
         static.listeners.add().MergeFromString(resource.body)
     for resource in resources.of_type(ROUTE).values():
-        router = http_pb2.HttpFilter(name="router", typed_config=packed(router_pb2.Router()))
+        router = http_pb2.HttpFilter(name="router", typed_config=pack(router_pb2.Router()))
         http = http_pb2.HttpConnectionManager(stat_prefix="routes", http_filters=[router])
         http.route_config.MergeFromString(resource.body)
-        network_filter = listener_components_pb2.Filter(name="http", typed_config=packed(http))
+        network_filter = listener_components_pb2.Filter(name="http", typed_config=pack(http))
         listener = static.listeners.add(
             name=f"routes of {resource.name}", address=socket_address("127.0.0.1", 0)
         )

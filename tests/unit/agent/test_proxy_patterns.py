@@ -7,7 +7,6 @@ from proxy_support import chain_of
 from proconsul.agent.proxies.patterns import usable_chain
 from proconsul.domain.config_entries import kinds
 from proconsul.envoy.routes import virtual_host
-from proconsul.util.steps import run_to_completion
 
 
 def test_only_routes_with_a_wrong_condition_are_left_out() -> None:
@@ -24,7 +23,7 @@ def test_only_routes_with_a_wrong_condition_are_left_out() -> None:
         kinds.ProxyConfigEntry(kinds.PROXY_DEFAULTS, "global", {"protocol": "http"}),
         kinds.ServiceRouterConfigEntry(kinds.SERVICE_ROUTER, "db", routes),
     )
-    host = virtual_host(run_to_completion(usable_chain(chain)), ["*"])
+    host = virtual_host(usable_chain(chain), ["*"])
     assert [route.match.safe_regex.regex for route in host.routes] == [
         r"\p{Greek}",
         "a{900}b{900}c{900}",
