@@ -86,7 +86,7 @@ NUMBERS = [
     ("more than 4,096 nodes", "domain.discovery_chain.compile:NODES_MAX", 4096),
     ("more than 100,000 splits", "domain.discovery_chain.compile:MERGED_SPLITS_MAX", 100_000),
     ("more than 10,000 splits", "domain.discovery_chain.compile:SPLITS_MAX", 10_000),
-    ("asks up to ten times a second", "server.acl.replication:PACE.rounds_per_s", 10),
+    ("asks up to ten times a second", "server.acl.replication:RATE_LIMITS.rounds_per_s", 10),
     ("and retries after 5 s at most", "cluster.rate:RETRY_S_MAX", 5),
     ("the secondary asks again within 5 s", "cluster.rate:RETRY_S_MAX", 5),
     ("Rules are at most 1 MiB", "wire.hcl:TEXT_CHARS_MAX", MIB),

@@ -138,7 +138,7 @@ CHECK = c.HealthCheck(node="Old", check_id="up", service_id="WEB")
 
 
 @pytest.mark.parametrize(
-    ("under_way", "judged", "waits"),
+    ("in_flight", "authorizing", "waits"),
     [
         (_of(service=SERVICE), _of(service=SERVICE), True),
         (_of(service=SERVICE), _of(service=c.NodeService(service="db")), False),
