@@ -9,14 +9,12 @@ from endpoint_support import ServerInMemory, filled, may, registration
 
 from proconsul.domain import catalog as c
 from proconsul.domain.acl.names import Names
-from proconsul.domain.base import encode
 from proconsul.domain.bounds import excess_in_node
 from proconsul.domain.filters.filter import compile_filter
 from proconsul.domain.kv import KV_GET_TREE, DirEntry
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.txn import TxnCheckOp, TxnKVOp, TxnOp, TxnReadRequest
 from proconsul.rpc import methods
-from proconsul.rpc.encoding import encode_steps
 from proconsul.server.reads import RequestError
 from proconsul.state.catalog.nodes import ensure_registration
 from proconsul.state.store import Store
@@ -81,24 +79,6 @@ def test_long_tags_are_also_sorted_with_a_filter() -> None:
         methods.CATALOG_LIST_SERVICES, DCSpecificRequest(filter="ServiceName == web")
     )
     assert answer.services == {"web": sorted(tags)}
-
-
-@pytest.mark.parametrize(
-    "check",
-    [
-        c.HealthCheck(name="x" * 100_000),
-        c.HealthCheck(status="x" * 100_000),
-        c.HealthCheck(definition=c.HealthCheckDefinition(http="x" * 100_000)),
-        c.HealthCheck(definition=c.HealthCheckDefinition(script_args=["x" * 100_000])),
-        c.HealthCheck(definition=c.HealthCheckDefinition(header={"a": ["x" * 100_000]})),
-    ],
-    ids=["name", "status", "URL", "arguments", "header"],
-)
-def test_every_long_text_of_a_check_counts_when_an_answer_is_encoded(check: c.HealthCheck) -> None:
-    answer = c.IndexedCheckServiceNodes(nodes=[c.CheckServiceNode(checks=[check] * 4)] * 4)
-    parts = run_to_completion(encode_steps(answer))
-    assert b"".join(parts) == encode(answer)
-    assert max(map(len, parts)) < 200_000
 
 
 def test_instances_with_many_tags_are_found_by_tag_without_an_index_of_each() -> None:

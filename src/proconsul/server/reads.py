@@ -1,4 +1,4 @@
-"""How endpoints response reads: `read` for a few rows, `scan` for many. Both support blocking queries."""
+"""How endpoints serve reads: `read` for a few rows, `scan` for many. Both support blocking queries."""
 
 from __future__ import annotations
 

@@ -64,10 +64,10 @@ async def leaf(api: HttpApi, req: ApiRequest) -> Response:
 
 async def authorize(api: HttpApi, req: ApiRequest) -> Response:
     """POST /v1/agent/connect/authorize: may the owner of this certificate connect to `Target`?"""
-    question = await api.decode(partial(_decode, ConnectAuthorizeRequest), req.request.body)
+    request = await api.decode(partial(_decode, ConnectAuthorizeRequest), req.request.body)
     try:
         allowed, reason, meta = await api.agent.connect.authorize(
-            question.target, question.client_cert_uri, api.token(req)
+            request.target, request.client_cert_uri, api.token(req)
         )
     except AuthorizeRequestError as error:
         raise bad_request(f"Bad request: {error}") from error

@@ -14,7 +14,7 @@ from proconsul.domain.golang.parse import GoDecodeError, parse_json, with_floats
 from proconsul.domain.golang.weak_decode import WeakDecodeError, kind_name, weak_decode
 from proconsul.domain.json_view import json_view
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
-from proconsul.interfaces.http.api import HandlerResult, HttpApi
+from proconsul.interfaces.http.api import HandlerResult, HttpApi, complete
 from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.json_body import Row
 from proconsul.interfaces.http.options import query_options
@@ -51,8 +51,7 @@ async def _read_overridden(api: HttpApi, req: ApiRequest, options: dict[str, Any
     if given.override_mesh_gateway.mode not in _GATEWAY_MODES:
         raise bad_request("Invalid OverrideMeshGateway.Mode parameter")
     overrides = {name: getattr(given, name) for name in _Overrides.__struct_fields__}
-    answer = _read(api, req, options | overrides)
-    return answer if isinstance(answer, Response) else await answer
+    return await complete(_read(api, req, options | overrides))
 
 
 def _read(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> HandlerResult:

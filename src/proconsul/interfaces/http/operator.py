@@ -174,8 +174,8 @@ async def usage(api: HttpApi, req: ApiRequest) -> Response:
             await api.agent.rpc(methods.CATALOG_LIST_DATACENTERS, DatacentersRequest()) or ()
         ):
             if name not in found:
-                asked = replace(request, datacenter=name, min_query_index=0)
-                found.update((await api.agent.rpc(methods.OPERATOR_USAGE, asked)).usage or {})
+                remote = replace(request, datacenter=name, min_query_index=0)
+                found.update((await api.agent.rpc(methods.OPERATOR_USAGE, remote)).usage or {})
     view = {name: _usage(found[name]) for name in sorted(found)}
     return api.json(req, {"Usage": view}, api.meta(out))
 

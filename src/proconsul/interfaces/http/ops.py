@@ -66,8 +66,8 @@ async def keyring(api: HttpApi, req: ApiRequest) -> Response:
         relay_factor=factor,
         local_only=local_only and method == "GET",
     )
-    answer = await api.agent.rpc(methods.INTERNAL_KEYRING_OPERATION, request)
-    rows = answer.responses or []
+    out = await api.agent.rpc(methods.INTERNAL_KEYRING_OPERATION, request)
+    rows = out.responses or []
     if problem := _problems(rows):
         raise HttpError(500, problem)
     return api.json(req, [_row(row) for row in rows]) if method == "GET" else Response()

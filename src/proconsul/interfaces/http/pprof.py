@@ -16,4 +16,4 @@ async def pprof(api: HttpApi, req: ApiRequest) -> Response:
         return text_response(401, ACL_DISABLED)
     if not (await api.agent.access.authorizer(api.token(req))).operator_read():
         raise HttpError(403)
-    return await api.profiler.answer(req.rest, req.first)
+    return await api.profiler.serve(req.rest, req.first)

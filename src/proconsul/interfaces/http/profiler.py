@@ -31,7 +31,7 @@ class Profiler:
         self.is_busy = False
         """True while a CPU profile is being taken."""
 
-    async def answer(self, name: str, option: Callable[[str], str]) -> Response:
+    async def serve(self, name: str, option: Callable[[str], str]) -> Response:
         """Returns the profile `name`. `option` returns a parameter of the URL, or ""."""
         match name:
             case "":

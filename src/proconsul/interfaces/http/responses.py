@@ -23,7 +23,7 @@ _META_HEAD = (
     b"%bX-Consul-Index: %d\r\nX-Consul-Knownleader: %b\r\nX-Consul-Lastcontact: %d\r\n"
     b"X-Consul-Query-Backend: blocking-query\r\n"
 )
-"""Later versions of Consul may also response from a stream, and tell which of the two they used."""
+"""Later versions of Consul may also answer from a stream, and tell which of the two they used."""
 
 
 def meta_head(meta: QueryMeta, consistency: str = "") -> bytes:
@@ -85,8 +85,8 @@ def cache_key(req: ApiRequest) -> object:
     """
     key: object = req.path
     if req.params:
-        asked = tuple((k, tuple(v)) for k, v in req.params.items() if k not in _NOT_IN_KEY)
-        key = (req.path, asked) if asked else req.path
+        params = tuple((k, tuple(v)) for k, v in req.params.items() if k not in _NOT_IN_KEY)
+        key = (req.path, params) if params else req.path
     if len(req.request.target) > _KEY_BYTES_MAX:
         return hashlib.sha256(repr(key).encode()).digest()
     return key

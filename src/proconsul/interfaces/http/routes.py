@@ -83,7 +83,7 @@ ACL_ROUTES: tuple[Entry, ...] = tuple(
         ("/v1/internal/acl/authorize", ROWS, POST, acl_tokens.authorize),
     )
 )
-"""All of them response 401 while ACLs are disabled."""
+"""All of them return 401 while ACLs are disabled."""
 
 
 def routes() -> dict[str, Route]:

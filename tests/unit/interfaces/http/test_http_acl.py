@@ -143,7 +143,7 @@ def test_legacy_tokens_are_the_primarys() -> None:
 
 
 def test_secrets_in_paths_are_not_logged(caplog: pytest.LogCaptureFixture) -> None:
-    api, _ = _api()  # which responses nothing, so that all fails
+    api, _ = _api()  # which answers nothing, so that all fails
     for target in ("/v1/acl/destroy/s3cret", "/v1/acl/clone/s3cret?token=s3cret"):
         assert put(api, target).status == 500
     assert "s3cret" not in caplog.text

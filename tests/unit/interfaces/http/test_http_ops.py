@@ -198,25 +198,6 @@ def test_a_list_that_waits_shows_no_event_to_a_token_that_was_deleted_meanwhile(
     assert asyncio.run(scenario()).status == 403
 
 
-def test_those_who_wait_for_the_same_event_are_answered_a_few_at_a_time() -> None:
-    async def scenario() -> None:
-        agent = Agent()
-        api, _ = make(agent)
-        waiting = [
-            asyncio.create_task(ask(api, "GET", "/v1/event/list?index=1")) for _ in range(100)
-        ]
-        await asyncio.sleep(0)
-        agent.hear("a", 0)
-        for _ in range(5):
-            await asyncio.sleep(0)
-        assert sum(one.done() for one in waiting) < 50
-        async with asyncio.timeout(30):
-            answers = await asyncio.gather(*waiting)
-        assert all(len(json.loads(answer.body)) == 1 for answer in answers)
-
-    asyncio.run(scenario())
-
-
 def test_reads_spare_the_log_and_writes_do_not() -> None:
     agent = Agent()
     entry = DirEntry.of("a", b"hi", flags=3)

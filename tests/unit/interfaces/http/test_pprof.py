@@ -100,7 +100,7 @@ def test_tasks_are_shown_with_what_they_wait_for() -> None:
         api, _ = make(enable_debug=True)
         text, profile = [await ask(api, "GET", f"/debug/pprof/goroutine?debug={n}") for n in (1, 0)]
         task.cancel()
-        return b"".join(text.chunks), profile.body
+        return text.body, profile.body
 
     text, profile = asyncio.run(run())
     assert b"\nidle\n\tasyncio.locks.Event.wait " in text

@@ -179,7 +179,7 @@ async def authorize(api: HttpApi, req: ApiRequest) -> Response:
             found = answers(authorizer, requests)
         except DomainError as error:
             raise refused(str(error)) from None
-    return api.json(req, [_view(answer) for answer in found or ()])
+    return api.json(req, [_view(result) for result in found or ()])
 
 
 def _requests(body: bytes) -> list[ACLAuthorizationRequest]:
@@ -194,6 +194,6 @@ def _requests(body: bytes) -> list[ACLAuthorizationRequest]:
     return [decode_struct(item, ACLAuthorizationRequest) for item in raw or ()]
 
 
-def _view(answer: ACLAuthorizationResponse) -> dict[str, Any]:
-    segment = {"Segment": answer.segment} if answer.segment else {}
-    return {"Resource": answer.resource, **segment, "Access": answer.access, "Allow": answer.allow}
+def _view(result: ACLAuthorizationResponse) -> dict[str, Any]:
+    segment = {"Segment": result.segment} if result.segment else {}
+    return {"Resource": result.resource, **segment, "Access": result.access, "Allow": result.allow}
