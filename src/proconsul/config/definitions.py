@@ -153,7 +153,7 @@ _BOOTSTRAP = "config_entries.bootstrap"
 def bootstrap_entries(
     raw: Sequence[Mapping[str, Any]], source: str, warnings: list[str]
 ) -> tuple[Any, ...]:
-    """Returns the entries, normalised and validated. Raises SettingError with Consul's text."""
+    """Returns the entries, normalised and validated. Raises SettingError with Consul's message."""
     if not raw:
         return ()
     from proconsul.domain.config_entries.entry import ConfigEntryError, InvalidEntryError

@@ -176,7 +176,7 @@ class Autopilot(Section, frozen=True):
 
 
 class RequestLimits(Section, frozen=True):
-    """How many requests a server answers per second. A negative rate means no limit."""
+    """How many requests a server handles per second. A negative rate means no limit."""
 
     mode: str
     read_rate: float
@@ -357,7 +357,7 @@ class AgentConfig(Section, frozen=True, kw_only=True):
     rpc_hold_timeout_s: float
     grpc_keepalive_interval_s: float
     grpc_keepalive_timeout_s: float
-    """A silent proxy gets a ping after the interval. Without an answer, it is disconnected after the
+    """A silent proxy gets a ping after the interval. Without a response, it is disconnected after the
     timeout."""
     rpc_protocol: int
     session_ttl_min_s: float

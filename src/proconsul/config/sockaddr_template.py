@@ -46,7 +46,7 @@ Field: TypeAlias = Callable[[Any, str], Any]
 
 def render(text: str, dot: Any, functions: Mapping[str, Function], field: Field) -> str:
     """Returns the text with its templates replaced. Raises `ValueError`."""
-    parser = _Parser(_pieces(text), functions, field)
+    parser = _Parser(_chunks(text), functions, field)
     template, end = parser.parts()
     if end:
         raise ValueError(f"unexpected {{{{{end}}}}}")
@@ -58,7 +58,7 @@ def shown(value: Any) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
-def _pieces(text: str) -> Iterator[tuple[str, str | None]]:
+def _chunks(text: str) -> Iterator[tuple[str, str | None]]:
     """Yields literal text and the action after it, which is None after the last text."""
     offset, trim = 0, False
     for action in _ACTION.finditer(text):
@@ -75,17 +75,17 @@ def _pieces(text: str) -> Iterator[tuple[str, str | None]]:
 class _Parser:
     def __init__(
         self,
-        pieces: Iterator[tuple[str, str | None]],
+        chunks: Iterator[tuple[str, str | None]],
         functions: Mapping[str, Function],
         field: Field,
     ) -> None:
-        self._pieces, self._functions, self._field = pieces, functions, field
+        self._chunks, self._functions, self._field = chunks, functions, field
         self._tokens: list[tuple[str, str]] = []
 
     def parts(self) -> tuple[_Part, str]:
         """Returns everything up to `end`, `else` or the end of the text, and the word that ended it."""
         found: list[_Part] = []
-        for literal, action in self._pieces:
+        for literal, action in self._chunks:
             found.append(partial(_literal, literal))
             if action is None:
                 return _joined(found), ""
@@ -96,7 +96,7 @@ class _Parser:
             if word in ("end", "else"):
                 return _joined(found), word
             found.append(self._block(word) if word in _BLOCKS else self._text())
-        raise AssertionError("the last piece has no action")
+        raise AssertionError("the last chunk has no action")
 
     @staticmethod
     def _scanned(action: str) -> list[tuple[str, str]]:

@@ -92,7 +92,7 @@ def check_supported(merged: Merged, warnings: list[str]) -> None:
 
     Adds warnings about ignored and old keys.
     """
-    given = [key for key in UNSUPPORTED if _asks(merged.get(key))]
+    given = [key for key in UNSUPPORTED if _is_enabled(merged.get(key))]
     if given:
         key, *others = given
         remedy = UNSUPPORTED[key]
@@ -101,7 +101,9 @@ def check_supported(merged: Merged, warnings: list[str]) -> None:
         raise SettingError(
             f"{key} is not supported yet", key=key, source=merged.origin(key), remedy=remedy
         )
-    idle = [f"{key} ({why})" for key, why in WITHOUT_EFFECT.items() if _asks(_value(merged, key))]
+    idle = [
+        f"{key} ({why})" for key, why in WITHOUT_EFFECT.items() if _is_enabled(_value(merged, key))
+    ]
     if idle:
         warnings.append(f"These settings have no effect: {', '.join(idle)}")
     for key, new in DEPRECATED.items():
@@ -118,9 +120,11 @@ def _value(merged: Merged, key: str) -> Any:
     return merged.get(key, merged.get(section, {}).get(name) if name else None)
 
 
-def _asks(value: Any) -> bool:
+def _is_enabled(value: Any) -> bool:
     if value in ("default", "sequential"):  # these request the normal behaviour
         return False
     if isinstance(value, Mapping):
-        return value.get("enabled") is not False and any(_asks(item) for item in value.values())
+        return value.get("enabled") is not False and any(
+            _is_enabled(item) for item in value.values()
+        )
     return bool(value)

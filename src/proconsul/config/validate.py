@@ -1,7 +1,7 @@
 """Finds contradictions between settings. Each stops the agent from starting, with an error that says what to
 do.
 
-The rules and texts are those of `agent/config/builder.go` (Validate) and `tlsutil/config.go` (check).
+The rules and messages are those of `agent/config/builder.go` (Validate) and `tlsutil/config.go` (check).
 Federation through mesh gateways has additional rules.
 """
 

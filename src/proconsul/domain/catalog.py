@@ -149,6 +149,8 @@ class ServiceConnect(GoStruct, frozen=True, gc=False):
 
 def _same_free_form(mine: ConnectProxyConfig, theirs: ConnectProxyConfig) -> bool:
     """Returns True if equal values also have equal types, as Go's `reflect.DeepEqual` requires."""
+    if not (mine.config or mine.upstreams):
+        return True
     if not _same_types(mine.config, theirs.config):
         return False
     pairs = zip(mine.upstreams or (), theirs.upstreams or (), strict=True)

@@ -45,7 +45,7 @@ _ZERO_TIME = raw_bytes(encode_time(ZERO_TIME_NS))
 
 
 class InvalidIntentionError(DomainError):
-    """The intention must not be written. The text is Consul's."""
+    """The intention must not be written. The message is Consul's."""
 
 
 class Intention(GoStruct, frozen=True, gc=False):

@@ -15,15 +15,14 @@ which is generated like the methods of a dataclass. Its source comes only from d
 from __future__ import annotations
 
 from base64 import b64encode
-from collections.abc import Callable
-from functools import cache
+from collections.abc import Callable, Iterable
 from itertools import takewhile
 from typing import Annotated, Any, TypeAlias, cast, get_args, get_origin
 
 from msgspec import Raw, Struct
 
 from proconsul.domain.base import Int64, bytes_of, is_nil, non_optional
-from proconsul.domain.fields import BYTE_FIELDS, Field, Tag, ToJson, untagged
+from proconsul.domain.fields import BYTE_FIELDS, Field, Tag, ToJson, declared_fields
 from proconsul.domain.golang.json import free_form, number
 from proconsul.util.goduration import format_duration_ns
 from proconsul.wire.gotime import decode_time, format_time
@@ -33,18 +32,29 @@ View: TypeAlias = dict[str, Any]
 DurationString = Annotated[Int64, ToJson(format_duration_ns)]
 """Nanoseconds that are a string such as "1m30s" in JSON."""
 
+_FUNCTIONS: dict[bool, dict[type, Callable[[Any], View]]] = {False: {}, True: {}}
+"""The generated functions by `nulls` and struct. `functools.cache` would cost a small row 10% more."""
+
 
 def json_view(row: Struct, nulls: bool = False) -> View:
     """Returns the JSON object of a struct. Its values may be shared, so change only its top level.
 
     `nulls` disables `Tag.NEVER_NULL`, for the endpoints in which Consul does not replace nil.
     """
-    return _compile(type(row), nulls)(row)
+    functions = _FUNCTIONS[nulls]
+    try:
+        function = functions[type(row)]
+    except KeyError:
+        function = functions[type(row)] = compile_view(declared_fields(type(row)), nulls=nulls)
+    return function(row)
 
 
-@cache
-def _compile(struct: type, nulls: bool) -> Callable[[Any], View]:
-    return _Generator(nulls).function(struct)
+def compile_view(fields: Iterable[Field], *, nulls: bool = False) -> Callable[[Any], View]:
+    """Returns a function that converts these fields of a struct."""
+    shown = [field for field in fields if Tag.NO_JSON not in field.tags]
+    return _Generator(nulls).function(
+        sorted(shown, key=lambda field: Tag.JSON_FIRST not in field.tags)
+    )
 
 
 class _Generator:
@@ -54,10 +64,7 @@ class _Generator:
         self._nulls = nulls
         self._globals: dict[str, Any] = {"is_nil": is_nil}
 
-    def function(self, struct: type) -> Callable[[Any], View]:
-        fields = sorted(
-            untagged(struct, Tag.NO_JSON), key=lambda field: Tag.JSON_FIRST not in field.tags
-        )
+    def function(self, fields: list[Field]) -> Callable[[Any], View]:
         leading = list(takewhile(lambda field: Tag.OMIT_EMPTY not in field.tags, fields))
         items = ", ".join(f"{field.encode_name!r}: {self._field(field)}" for field in leading)
         lines = ["def view(row):", f"out = {{{items}}}"]
@@ -66,7 +73,7 @@ class _Generator:
             condition = f"if {is_set}: " if Tag.OMIT_EMPTY in field.tags else ""
             lines.append(f"{condition}out[{field.encode_name!r}] = {self._field(field)}")
         source = "\n    ".join([*lines, "return out"])
-        exec(compile(source, f"<view of {struct.__name__}>", "exec"), self._globals)
+        exec(compile(source, "<json_view>", "exec"), self._globals)
         return cast("Callable[[Any], View]", self._globals["view"])
 
     def _field(self, field: Field) -> str:
@@ -77,10 +84,9 @@ class _Generator:
         if field.type is Raw:
             return f"{self._bind(_base64 if field.name in BYTE_FIELDS else _time)}({value})"
         converted = self._value(value, field.type)
-        if isinstance(
-            field.default, Struct
-        ):  # most services have no proxy, and most checks no definition
-            shared = self._bind(json_view(field.default, self._nulls))
+        if isinstance(field.default, Struct):
+            # Most services have no proxy, and most checks no definition.
+            shared = self._bind(json_view(field.default, nulls=self._nulls))
             return f"{shared} if {value} == {self._bind(field.default)} else {converted}"
         if Tag.NEVER_NULL in field.tags and not self._nulls:
             return f"{converted} or {non_optional(field.type)()!r}"
@@ -102,7 +108,8 @@ class _Generator:
                 return f"(dict({pairs}) if {value} and len({value}) > 1 else {value})"
             return f"({value} and {{key: {item} for key, item in {pairs}}})"
         if isinstance(type_, type) and issubclass(type_, Struct):
-            return f"({value} and {self._bind(_compile(type_, self._nulls))}({value}))"
+            function = compile_view(declared_fields(type_), nulls=self._nulls)
+            return f"({value} and {self._bind(function)}({value}))"
         return value
 
     def _bind(self, value: object) -> str:

@@ -23,7 +23,7 @@ from proconsul.domain.validate import check_service, check_service_meta, check_w
 
 
 def service_problem(definition: ServiceDefinition) -> str | None:
-    """Returns the first error with which the catalog would refuse it, with Consul's text, or None."""
+    """Returns the first error with which the catalog would refuse it, with Consul's message, or None."""
     service = definition.service
     if not service.service:
         return "Missing service name"
@@ -59,7 +59,7 @@ def _excess(definition: ServiceDefinition) -> str | None:
 
 
 def _check_problem(checks: Sequence[CheckType]) -> str | None:
-    """Returns an error text or None. Raises `DefinitionError` for a check that cannot run."""
+    """Returns an error message or None. Raises `DefinitionError` for a check that cannot run."""
     for check in checks:
         check.validate()
     if any(check.status and not validate_status(check.status) for check in checks):

@@ -102,12 +102,12 @@ class Progress:
 
 def parse_watch(params: Mapping[str, Any], excepted: tuple[str, ...] = ()) -> Watch:
     """Parses a watch. Raises `WatchError`."""
-    given = _Given(dict(params))
-    datacenter, token, kind = (given.text(name) for name in ("datacenter", "token", "type"))
+    given = _Parameters(dict(params))
+    datacenter, token, kind = (given.string(name) for name in ("datacenter", "token", "type"))
     if not kind:
         raise WatchError("Watch type must be specified")
     rest: dict[str, Any] = {}
-    handler_type = given.text("handler_type")
+    handler_type = given.string("handler_type")
     if handler_type:
         rest["handler_type"] = handler_type
     if handler_type == "http":
@@ -126,13 +126,13 @@ def parse_watch(params: Mapping[str, Any], excepted: tuple[str, ...] = ()) -> Wa
     return Watch(kind, path, query, form, by_hash, datacenter, token, rest)
 
 
-class _Given:
+class _Parameters:
     """The parameters. Each is removed when it is read, so that unknown ones remain."""
 
     def __init__(self, params: dict[str, Any]) -> None:
         self.params = params
 
-    def text(self, name: str) -> str:
+    def string(self, name: str) -> str:
         value = self.params.pop(name, "")
         if not isinstance(value, str):
             raise WatchError(f"Expecting {name} to be a string")
@@ -144,7 +144,7 @@ class _Given:
             raise WatchError(f"Expecting {name} to be a boolean")
         return value
 
-    def texts(self, name: str) -> list[str]:
+    def strings(self, name: str) -> list[str]:
         value = self.params.pop(name, [])
         if isinstance(value, str):
             return [value]
@@ -162,15 +162,15 @@ class _Given:
 _Made = tuple[str, dict[str, Any], Callable[[Any], Any], bool]
 
 
-def _key(given: _Given) -> _Made:
-    stale, key = given.stale(), given.text("key")
+def _key(given: _Parameters) -> _Made:
+    stale, key = given.stale(), given.string("key")
     if not key:
         raise WatchError("Must specify a single key to watch")
     return f"/v1/kv/{key}", stale, lambda rows: _pair(rows[0]) if rows else None, False
 
 
-def _prefix(given: _Given) -> _Made:
-    stale, prefix = given.stale(), given.text("prefix")
+def _prefix(given: _Parameters) -> _Made:
+    stale, prefix = given.stale(), given.string("prefix")
     if not prefix:
         raise WatchError("Must specify a single prefix to watch")
 
@@ -185,20 +185,20 @@ def _pair(row: dict[str, Any]) -> dict[str, Any]:
     return {**{name: row[name] for name in names}, "Session": row.get("Session", "")}
 
 
-def _services(given: _Given) -> _Made:
+def _services(given: _Parameters) -> _Made:
     return "/v1/catalog/services", given.stale(), _same, False
 
 
-def _nodes(given: _Given) -> _Made:
+def _nodes(given: _Parameters) -> _Made:
     return "/v1/catalog/nodes", given.stale(), _same, False
 
 
-def _service(given: _Given) -> _Made:
-    stale, service = given.stale(), given.text("service")
+def _service(given: _Parameters) -> _Made:
+    stale, service = given.stale(), given.string("service")
     if not service:
         raise WatchError("Must specify a single service to watch")
     query: dict[str, Any] = dict(stale)
-    if tags := given.texts("tag"):
+    if tags := given.strings("tag"):
         query["tag"] = tags
     if given.flag("passingonly"):
         query["passing"] = "1"
@@ -234,8 +234,8 @@ def _entry(row: dict[str, Any]) -> dict[str, Any]:
     return {"Node": row["Node"], "Service": service, "Checks": checks}
 
 
-def _checks(given: _Given) -> _Made:
-    stale, service, state = given.stale(), given.text("service"), given.text("state")
+def _checks(given: _Parameters) -> _Made:
+    stale, service, state = given.stale(), given.string("service"), given.string("state")
     if service and state:
         raise WatchError("Cannot specify service and state")
     path = f"/v1/health/checks/{service}" if service else f"/v1/health/state/{state or 'any'}"
@@ -257,24 +257,24 @@ def check_for_client(row: dict[str, Any]) -> dict[str, Any]:
     return row | {"Definition": definition}
 
 
-def _event(given: _Given) -> _Made:
-    name = given.text("name")
+def _event(given: _Parameters) -> _Made:
+    name = given.string("name")
     return "/v1/event/list", {"name": name} if name else {}, _same, False
 
 
-def _connect_roots(_given: _Given) -> _Made:
+def _connect_roots(_given: _Parameters) -> _Made:
     return "/v1/agent/connect/ca/roots", {}, _same, False
 
 
-def _connect_leaf(given: _Given) -> _Made:
-    return f"/v1/agent/connect/ca/leaf/{given.text('service')}", {}, _same, False
+def _connect_leaf(given: _Parameters) -> _Made:
+    return f"/v1/agent/connect/ca/leaf/{given.string('service')}", {}, _same, False
 
 
-def _agent_service(given: _Given) -> _Made:
-    return f"/v1/agent/service/{given.text('service_id')}", {}, _same, True
+def _agent_service(given: _Parameters) -> _Made:
+    return f"/v1/agent/service/{given.string('service_id')}", {}, _same, True
 
 
-_MAKERS: dict[str, Callable[[_Given], _Made]] = {
+_MAKERS: dict[str, Callable[[_Parameters], _Made]] = {
     "key": _key,
     "keyprefix": _prefix,
     "services": _services,

@@ -1,8 +1,8 @@
 """Anti-entropy keeps the catalog's view of this node in line with the agent's.
 
-A change is sent at once, and the HTTP request that made it is answered when the servers have it (`settled`).
-Every minute, or less often in large clusters, everything is compared. This also removes what was not
-registered here. Follows Consul's `agent/ae` and `agent/local`.
+A change is sent immediately, and the HTTP request that made it completes when the servers have it
+(`settled`). Every minute, or less often in large clusters, everything is compared. This also removes what was
+not registered here. Follows Consul's `agent/ae` and `agent/local`.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ class AntiEntropy:
         """Wait until the servers were sent everything that is registered here now.
 
         As with Consul, the caller is not told whether they accepted it: that is in the log. Returns
-        after `delivery.WAIT_S_MAX` at the latest, and at once while the servers cannot be reached.
+        after `delivery.WAIT_S_MAX` at the latest, and immediately while the servers cannot be reached.
         """
         await self._delivery.wait_for(self._state.version)
 

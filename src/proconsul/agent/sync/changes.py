@@ -19,8 +19,8 @@ log = logging.getLogger("proconsul.anti_entropy")
 Send: TypeAlias = Callable[[], Awaitable[None]]
 """Sends one change to the servers."""
 
-SENT_AT_ONCE = 8
-"""How many changes are under way at the same time. Servers write them to the disk together."""
+IN_FLIGHT_MAX = 8
+"""How many changes are in flight at the same time. Servers write them to the disk together."""
 
 
 async def send_changes(state: LocalState, writer: CatalogWriter) -> None:
@@ -42,7 +42,7 @@ async def send_changes(state: LocalState, writer: CatalogWriter) -> None:
 
 
 def _services(state: LocalState, writer: CatalogWriter) -> Iterator[Send]:
-    """Each entry is looked up only when its turn comes: it may be replaced while others are sent."""
+    """Each entry is looked up only just before it is sent: it may be replaced while others are sent."""
     services = state.service_entries()
     for service_id in list(services):
         entry = services.get(service_id)
@@ -60,7 +60,7 @@ def _checks(state: LocalState, writer: CatalogWriter) -> Iterator[Send]:
 
 
 async def _send_together(changes: Iterator[Send], refusals: list[ProconsulError]) -> None:
-    """Send up to `SENT_AT_ONCE` changes at the same time.
+    """Send up to `IN_FLIGHT_MAX` changes at the same time.
 
     After an error that is not a refusal no further change is begun, and the error is raised.
     """
@@ -79,7 +79,7 @@ async def _send_together(changes: Iterator[Send], refusals: list[ProconsulError]
             await asyncio.sleep(0)  # on the leader, a change that needs no write does not suspend
 
     async with asyncio.TaskGroup() as group:
-        for _ in range(SENT_AT_ONCE):
+        for _ in range(IN_FLIGHT_MAX):
             group.create_task(send_next())
     if failures:
         raise failures[0]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 WAIT_S_MAX = 2.0
-"""A request is answered after this time even if its change is still under way."""
+"""A request completes after this time even if its change is still in flight."""
 
 
 class Delivery:

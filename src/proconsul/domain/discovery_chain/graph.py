@@ -41,7 +41,7 @@ _EDGE_COST = 128
 
 
 class ChainError(DomainError):
-    """The config entries do not form a valid chain. The text is Consul's."""
+    """The config entries do not form a valid chain. The message is Consul's."""
 
 
 class ChainTooLargeError(ChainError):

@@ -5,29 +5,38 @@ All other responses use `domain.json_view`.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import cache
 from typing import Any
 
 from proconsul.domain.catalog import CONNECT_PROXY, DEFAULT_WEIGHTS, HealthCheck, NodeService
-from proconsul.domain.json_view import View, json_view
+from proconsul.domain.fields import declared_fields
+from proconsul.domain.json_view import View, compile_view, json_view
 from proconsul.domain.watches import check_for_client, in_client_order
 
-_OMITTED_IF_EMPTY = ("CreateIndex", "ModifyIndex", "ContentHash", "Proxy", "Connect")
+_OMITTED_IF_EMPTY = ("CreateIndex", "ModifyIndex", "Proxy", "Connect")
 _ALWAYS_IN_UPSTREAM = frozenset({"DestinationName", "MeshGateway"})
 
 
 def agent_service(row: NodeService, content_hash: str = "") -> View:
     """Returns a local service in the form of Consul's API client (`buildAgentService`)."""
-    view, weights = json_view(row), row.weights or DEFAULT_WEIGHTS
+    view, weights = _service_view()(row), row.weights or DEFAULT_WEIGHTS
     view["Meta"] = view["Meta"] or {}
     view["Weights"] = {"Passing": max(weights.passing, 1), "Warning": weights.warning}
-    view["ContentHash"] = content_hash
     view["Proxy"] = _proxy(view["Proxy"]) if row.kind == CONNECT_PROXY or row.is_gateway else None
     view["Connect"] = {"Native": True} if row.connect.native else None
-    view = in_client_order(view)
+    if content_hash:
+        view = in_client_order(view | {"ContentHash": content_hash})
     for key in _OMITTED_IF_EMPTY:
         if not view[key]:
             del view[key]
     return view
+
+
+@cache
+def _service_view() -> Callable[[NodeService], View]:
+    fields = {field.encode_name: field for field in declared_fields(NodeService)}
+    return compile_view(in_client_order(fields).values())
 
 
 def _proxy(view: View) -> View:

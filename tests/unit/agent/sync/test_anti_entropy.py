@@ -422,7 +422,7 @@ def test_many_changes_are_sent_together_but_no_more_than_the_bound() -> None:
         async with agent:
             await agent.sync.settled()
         assert len(agent.catalog.services) == 50
-        assert most == changes.SENT_AT_ONCE
+        assert most == changes.IN_FLIGHT_MAX
 
     virtual_time.run(run())
 
