@@ -149,7 +149,7 @@ def _selected(at: Fields, selector: tuple[str, ...], operator: Operator, leaf: T
             attribute, below = fields[name]
             inner = _selected(below, rest, operator, leaf)
             get = attrgetter(attribute)
-            return lambda value, meter: missing if value is None else inner(get(value), meter)
+            return lambda value, meter: inner(get(value), meter) if value else missing
         case _:
             raise AssertionError(
                 at
