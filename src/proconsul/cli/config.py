@@ -129,7 +129,7 @@ def _list(parsed: Parsed) -> int:
             f"Error listing config entries for kind {json.dumps(kind)}: {error}"
         ) from None
     for entry in entries or ():
-        out(entry["Name"])
+        out(entry.get("Name", kind))  # a kind with only one entry may omit its name
     return 0
 
 
