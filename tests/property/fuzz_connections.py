@@ -145,8 +145,10 @@ def connections() -> list[Target]:
 
 
 def _xds() -> Target:
+    from envoy.service.discovery.v3 import discovery_pb2
+
     from proconsul.envoy.resources import CLUSTER, ENDPOINT
-    from proconsul.interfaces.xds.requests import decode_request, discovery_pb2
+    from proconsul.interfaces.xds.requests import decode_request
     from proconsul.interfaces.xds.subscriptions import Subscriptions
 
     def run(data: bytes) -> None:

@@ -27,7 +27,7 @@ class AclInMemory:
     ) -> None:
         self.now_ns, self.replication_token = NOW_NS, "replication"
         self.forgotten: list[str] = []
-        """Secrets and ids of rows by which nobody may be judged any more."""
+        """Secrets and ids of rows by which nobody may be authorized any more."""
         self.elsewhere: list[tuple[str, str]] = []
         """Calls to other datacenters."""
         self.server: Any = ServerInMemory()

@@ -1,4 +1,4 @@
-"""A datacenter's CA on a state of its own, and OpenSSL's judgement of what it signs."""
+"""A datacenter's CA on a state of its own, and OpenSSL's verification of what it signs."""
 
 from __future__ import annotations
 

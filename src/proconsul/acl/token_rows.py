@@ -64,7 +64,7 @@ class NothingKnown:
 
 
 class TokenRows:
-    """The rows by which one agent judges tokens."""
+    """The rows by which one agent resolves tokens."""
 
     def __init__(self, source: TokenSource, remote: RemoteRows, environment: Environment) -> None:
         self._source, self._remote, self._env = source, remote, environment

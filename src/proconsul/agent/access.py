@@ -156,9 +156,9 @@ class Access:
         self, token: str, service: NodeService, check_ids: Iterable[str] = ()
     ) -> None:
         """Raises `PermissionDeniedError` unless the token may register the service with these checks."""
-        self.judge_service(await self.authorizer(token), service, check_ids)
+        self.authorize_service(await self.authorizer(token), service, check_ids)
 
-    def judge_service(
+    def authorize_service(
         self, authorizer: Authorizer, service: NodeService, check_ids: Iterable[str]
     ) -> None:
         """Raises `PermissionDeniedError` unless the caller may register the service with these checks.
@@ -177,7 +177,7 @@ class Access:
             if not authorizer.service_write(name):
                 raise _missing("service", name)
         for check_id in check_ids:
-            self._judge_check_id(authorizer, check_id, service_id)
+            self._authorize_check_id(authorizer, check_id, service_id)
 
     async def vet_aliases(self, token: str, checks: Iterable[CheckType]) -> None:
         """Refuse checks that follow a service of this agent which the caller may not read.
@@ -191,7 +191,7 @@ class Access:
                 followed = self._local.service(check.alias_service)
                 _require(followed is None or authorizer.service_read(followed.service))
 
-    def judge_service_update(self, authorizer: Authorizer, service_id: str) -> None:
+    def authorize_service_update(self, authorizer: Authorizer, service_id: str) -> None:
         """Raises `PermissionDeniedError` unless the caller may change or remove this service.
 
         If there is no such service, callers with limited rights get a `DomainError`.
@@ -202,33 +202,33 @@ class Access:
         if existing is None:
             text = f"Unknown service {{{go_quote(service_id)} {{}}}}"  # as Go prints the struct
             raise self._unknown(text, authorizer)
-        self._judge_owner(authorizer, existing.service)
+        self._authorize_owner(authorizer, existing.service)
 
-    def judge_maintenance(self, authorizer: Authorizer, service_id: str | None) -> None:
+    def authorize_maintenance(self, authorizer: Authorizer, service_id: str | None) -> None:
         """Requires the right to begin or end maintenance of a service, or of the node for None."""
         if service_id is None:
             _require(authorizer.node_write(self._node))
         else:
-            self.judge_service_update(authorizer, service_id)
+            self.authorize_service_update(authorizer, service_id)
 
-    def judge_check(self, authorizer: Authorizer, check: HealthCheck) -> None:
+    def authorize_check(self, authorizer: Authorizer, check: HealthCheck) -> None:
         """Raises `PermissionDeniedError` unless the caller may register the check.
 
         The caller must also have the right to write the check that has its ID now.
         """
         service = self._local.service(check.service_id) if check.service_id else None
-        self._judge_owner(authorizer, service.service if service else check.service_name)
-        self._judge_check_id(authorizer, check.check_id, check.service_id)
+        self._authorize_owner(authorizer, service.service if service else check.service_name)
+        self._authorize_check_id(authorizer, check.check_id, check.service_id)
 
-    def _judge_check_id(self, authorizer: Authorizer, check_id: str, service_id: str) -> None:
+    def _authorize_check_id(self, authorizer: Authorizer, check_id: str, service_id: str) -> None:
         """Requires the right to write the service or node of the check that has this ID now."""
         if is_reserved_check(check_id, service_id):
-            self._judge_owner(authorizer, "")
+            self._authorize_owner(authorizer, "")
         existing = self._local.check(check_id)
         if existing is not None and (existing.service_id or "") != service_id:
-            self._judge_owner(authorizer, existing.service_name)
+            self._authorize_owner(authorizer, existing.service_name)
 
-    def judge_check_update(self, authorizer: Authorizer, check_id: str) -> None:
+    def authorize_check_update(self, authorizer: Authorizer, check_id: str) -> None:
         """Raises `PermissionDeniedError` unless the caller may change or remove this check.
 
         If there is no such check, callers with limited rights get a `DomainError`.
@@ -238,14 +238,14 @@ class Access:
         existing = self._local.check(check_id)
         if existing is None:
             raise self._unknown(f"Unknown check {go_quote(check_id)}", authorizer)
-        self._judge_owner(authorizer, existing.service_name)
+        self._authorize_owner(authorizer, existing.service_name)
 
     def _unknown(self, text: str, authorizer: Authorizer) -> DomainError:
         """Only callers who could find out by registering it learn that an ID is free."""
         told = authorizer.service_write_any() or authorizer.node_write(self._node)
         return DomainError(text) if told else PermissionDeniedError()
 
-    def _judge_owner(self, authorizer: Authorizer, service: str) -> None:
+    def _authorize_owner(self, authorizer: Authorizer, service: str) -> None:
         """Requires the right to write the service, or the node if `service` is empty.
 
         The error does not name a service that the caller may not see.

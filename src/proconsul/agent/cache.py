@@ -1,6 +1,6 @@
 """The agent's cache keeps answers of servers, and refreshes them (`agent/cache/cache.go`).
 
-An entry has the answer to one question: a type of request with its datacenter, token and parameters. For most
+An entry has the answer to one request: a type of request with its datacenter, token and parameters. For most
 types, a blocking query stays open as long as somebody has asked within the last three days. A cached answer
 is then as fresh as the connection to the servers. Other types keep an answer until `max-age` or
 `must-revalidate` asks for a newer one. If a refresh fails, the old answer stays. After several failures,
@@ -24,7 +24,7 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from proconsul.agent.cache_entries import Entries, Entry, question_bytes
+from proconsul.agent.cache_entries import Entries, Entry, request_bytes
 from proconsul.agent.cache_types import CacheType
 from proconsul.cluster.rate import RateLimiter
 from proconsul.domain.acl.authorizer import Authorizer
@@ -121,9 +121,9 @@ class Cache:
                 return await self._uncached(kind, request, blocks=first)
             entry = self._entries.get(key) or awaited  # which may have been forgotten meanwhile
             if entry is not None and entry.valid and kind.depends_on_rights:
-                # Only servers can judge a token that is unknown here: another datacenter's, or none.
-                unjudged = rights is None and first
-                if unjudged or entry.rights is not rights:
+                # Only servers can resolve a token that is unknown here: another datacenter's, or none.
+                is_unresolved = rights is None and first
+                if is_unresolved or entry.rights is not rights:
                     self._entries.remove(entry)
                     entry = awaited = None
             if entry is not None and self._answers(entry, request, revalidate, seen):
@@ -211,7 +211,7 @@ class Cache:
         entry = self._entries.get(key)
         if entry is None:
             entry = Entry(key, kind, client.get(), self._limiter(), rights)
-            entry.question_size = question_bytes(request)
+            entry.request_size = request_bytes(request)
             entry.expires_at = asyncio.get_running_loop().time() + kind.ttl_s
             if not self._entries.add(entry):
                 return None

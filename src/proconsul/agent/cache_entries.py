@@ -23,7 +23,7 @@ ENTRIES_MAX = 10_000
 """Each entry may have an open query at a server."""
 ENTRIES_PER_CLIENT_MAX = 128
 BYTES_MAX = 128 << 20
-"""The estimated size of all questions and answers when they are encoded."""
+"""The estimated size of all requests and answers when they are encoded."""
 _SAMPLE, _TEXT_SAMPLE = 8, 256
 """How many rows of an answer are measured, and how many items of a list of texts."""
 _FIELD_BYTES = 12
@@ -31,7 +31,7 @@ _FIELD_BYTES = 12
 
 
 class Entry(Struct, eq=False):
-    """One question, and the last answer to it."""
+    """One request, and the last answer to it."""
 
     key: Hashable
     kind: CacheType
@@ -50,7 +50,7 @@ class Entry(Struct, eq=False):
     fetching: bool = False
     task: asyncio.Task[None] | None = None
     changed: asyncio.Event = field(default_factory=asyncio.Event)
-    question_size: int = 0
+    request_size: int = 0
     """Estimated bytes of `key`, and of the request that refreshes the entry."""
     size: int = 0
     """Estimated bytes of `value`."""
@@ -91,10 +91,10 @@ class Entries:
             return False
         if len(self._all) >= ENTRIES_MAX and not self._make_room(self._all):
             return False
-        while self._bytes + entry.question_size > BYTES_MAX:
+        while self._bytes + entry.request_size > BYTES_MAX:
             if not self._make_room(self._all):
                 return False
-        self._bytes += entry.question_size
+        self._bytes += entry.request_size
         self._all[entry.key] = entry
         self._of_client.setdefault(entry.client, {})[entry.key] = entry
         return True
@@ -127,7 +127,7 @@ class Entries:
         del own[entry.key]
         if not own:
             del self._of_client[entry.client]
-        self._bytes -= entry.question_size + entry.size
+        self._bytes -= entry.request_size + entry.size
 
     def _make_room(self, entries: dict[Hashable, Entry]) -> bool:
         """Remove the entry that nobody has asked for the longest time, if any may be removed."""
@@ -144,7 +144,7 @@ class Entries:
         self._bytes = 0
 
 
-def question_bytes(request: Any) -> int:
+def request_bytes(request: Any) -> int:
     """Estimates the memory for the three copies of a request: itself, its key and its encoding."""
     return 3 * len(encode(request))
 

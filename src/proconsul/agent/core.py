@@ -34,7 +34,7 @@ class AgentCore(Protocol):
     """For connections between agents; None if they are not encrypted."""
     router: Router
     pool: ConnectionPool
-    """For questions to one particular server."""
+    """For requests to one particular server."""
     acl: TokenResolver
     limit: CallLimit
     """Counts the calls that HTTP and DNS clients cause (`limits.rpc_rate`)."""

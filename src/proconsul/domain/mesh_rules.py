@@ -21,7 +21,7 @@ Grant: TypeAlias = bool | tuple[IntentionPermission, ...]
 
 
 def grant_of(intention: Intention, *, default_allows: bool) -> Grant:
-    """Returns what an intention allows. The default policy judges requests that match no permission."""
+    """Returns what an intention allows. The default policy applies to requests that match no permission."""
     if intention.unsupported_condition:
         return False
     if not intention.permissions:

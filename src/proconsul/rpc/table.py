@@ -59,7 +59,7 @@ class Cost(Enum):
     SIGNING = "signing", 5.0
     """A signature, on a thread. `server.ca.limits` limits how many run."""
     EVERYBODY = "everybody", 5.0
-    """A question to all members of a gossip pool."""
+    """A request to all members of a gossip pool."""
 
     def __init__(self, _: str, computing_s: float) -> None:
         self.computing_s = computing_s

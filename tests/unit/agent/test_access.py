@@ -90,8 +90,10 @@ def check(**fields: Any) -> c.HealthCheck:
     return c.HealthCheck(node="me", **fields)
 
 
-async def judged(access: Access, token: str, judge: Callable[..., None], subject: Any) -> None:
-    judge(await access.authorizer(token), subject)
+async def run_check(
+    access: Access, token: str, authorize: Callable[..., None], subject: Any
+) -> None:
+    authorize(await access.authorizer(token), subject)
 
 
 PROXY = service(
@@ -110,22 +112,22 @@ CASES: list[tuple[Ask, dict[str, str]]] = [
     (lambda a, t: a.vet_service(t, service("db", id="d"), ["_service_maintenance:web1"]),
      {"db": "Missing node:write on me"}),
     (lambda a, t: a.vet_service(t, service("web", id="web1"), ["up", "new"]), {"web": ""}),
-    (lambda a, t: judged(a, t, a.judge_service_update, "web1"),
+    (lambda a, t: run_check(a, t, a.authorize_service_update, "web1"),
      {"web": "", "db": "-", "reader": "Missing service:write on web"}),
-    (lambda a, t: judged(a, t, a.judge_check, check(check_id="new", service_id="web1")),
+    (lambda a, t: run_check(a, t, a.authorize_check, check(check_id="new", service_id="web1")),
      {"web": "", "node": "-", "reader": "Missing service:write on web"}),
-    (lambda a, t: judged(a, t, a.judge_check, check(check_id="new")),
+    (lambda a, t: run_check(a, t, a.authorize_check, check(check_id="new")),
      {"node": "", "web": "Missing node:write on me"}),
-    (lambda a, t: judged(a, t, a.judge_check, check(check_id="up")),
+    (lambda a, t: run_check(a, t, a.authorize_check, check(check_id="up")),
      {"node": "-", "web": "Missing node:write on me"}),
-    (lambda a, t: judged(a, t, a.judge_check_update, "up"), {"web": "", "node": "-"}),
-    (lambda a, t: judged(a, t, a.judge_check_update, "disk"),
+    (lambda a, t: run_check(a, t, a.authorize_check_update, "up"), {"web": "", "node": "-"}),
+    (lambda a, t: run_check(a, t, a.authorize_check_update, "disk"),
      {"node": "", "web": "Missing node:write on me"}),
     (lambda a, t: a.require_agent_read(t), {"agent": "", "master": "", "web": "-"}),
     (lambda a, t: a.require_agent_write(t), {"agent": "-", "master": ""}),
     (lambda a, t: a.require_operator_write(t), {"operator": "", "master": "-", "": "-"}),
     (lambda a, t: a.require_federation_read(t), {"operator": "", "master": "", "agent": "-"}),
-    (lambda a, t: judged(a, t, a.judge_maintenance, None), {"node": "", "master": "-"}),
+    (lambda a, t: run_check(a, t, a.authorize_maintenance, None), {"node": "", "master": "-"}),
 ]  # fmt: skip
 
 
@@ -149,13 +151,13 @@ def test_who_may_what(ask: Ask, answers: dict[str, str]) -> None:
 def test_whether_a_hidden_service_or_check_exists_is_not_told() -> None:
     async def scene() -> None:
         access = world()
-        for judge, there in (
-            (access.judge_service_update, "web1"),
-            (access.judge_check_update, "up"),
+        for authorize, there in (
+            (access.authorize_service_update, "web1"),
+            (access.authorize_check_update, "up"),
         ):
             for service_id in (there, "none"):
                 with pytest.raises(errors.PermissionDeniedError) as caught:
-                    await judged(access, "", judge, service_id)
+                    await run_check(access, "", authorize, service_id)
                 assert str(caught.value) == "Permission denied"
         for service_id in ("web1", "none"):
             assert await access.visible_service("node", service_id) is None
@@ -219,11 +221,11 @@ def test_what_is_not_registered_cannot_be_changed_with_acls() -> None:
     async def scene() -> None:
         access = world()
         with pytest.raises(errors.DomainError, match=r'Unknown service \{"nope" \{\}\}'):
-            await judged(access, "web", access.judge_service_update, "nope")
+            await run_check(access, "web", access.authorize_service_update, "nope")
         with pytest.raises(errors.DomainError, match='Unknown check "nope"'):
-            await judged(access, "web", access.judge_check_update, "nope")
+            await run_check(access, "web", access.authorize_check_update, "nope")
         without = world(enabled=False)
-        await judged(without, "", without.judge_service_update, "nope")
+        await run_check(without, "", without.authorize_service_update, "nope")
 
     asyncio.run(scene())
 

@@ -90,7 +90,7 @@ def run(
     asyncio.run(asyncio.wait_for(main(), 10))
 
 
-def test_a_second_question_is_a_hit_and_is_kept_fresh() -> None:
+def test_a_second_request_is_a_hit_and_is_kept_fresh() -> None:
     async def test(cache: Cache, servers: Servers) -> None:
         first = await cache.get(HEALTH_SERVICES, REQUEST)
         assert (first[0].index, first[1].hit) == (5, False)
@@ -108,7 +108,7 @@ def test_a_second_question_is_a_hit_and_is_kept_fresh() -> None:
     run(test)
 
 
-def test_other_questions_are_other_entries() -> None:
+def test_other_requests_are_other_entries() -> None:
     async def test(cache: Cache, _servers: Servers) -> None:
         for changes in (
             {},
@@ -399,7 +399,7 @@ def test_other_rights_have_the_servers_asked_anew() -> None:
     run(test)
 
 
-def test_who_waited_is_judged_again() -> None:
+def test_who_waited_is_authorized_again() -> None:
     async def test(cache: Cache, servers: Servers) -> None:
         await cache.get(HEALTH_SERVICES, REQUEST)
         wait = {"min_query_index": 5, "max_query_time_ns": 20_000_000}
@@ -412,7 +412,7 @@ def test_who_waited_is_judged_again() -> None:
     run(test)
 
 
-def test_only_servers_judge_a_token_that_is_unknown_here() -> None:
+def test_only_servers_resolve_a_token_that_is_unknown_here() -> None:
     async def test(cache: Cache, servers: Servers) -> None:
         servers.authorizer = None
         for _ in range(2):
@@ -422,7 +422,7 @@ def test_only_servers_judge_a_token_that_is_unknown_here() -> None:
     run(test)
 
 
-def test_long_questions_count_against_the_memory_of_the_cache(
+def test_long_requests_count_against_the_memory_of_the_cache(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(cache_entries, "BYTES_MAX", 1 << 20)

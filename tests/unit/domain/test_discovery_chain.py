@@ -23,10 +23,10 @@ HTTP = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http
 
 
 def compiled(*entries: dict[str, Any], **request: Any) -> CompiledDiscoveryChain:
-    return compile_chain(*question(*entries, **request))
+    return compile_chain(*chain_inputs(*entries, **request))
 
 
-def question(*entries: dict[str, Any], **request: Any) -> tuple[CompileRequest, ChainEntries]:
+def chain_inputs(*entries: dict[str, Any], **request: Any) -> tuple[CompileRequest, ChainEntries]:
     made = [from_map(entry).normalize() for entry in entries]
 
     def lookup(type_: type) -> Any:
@@ -172,7 +172,7 @@ def test_large_chains_are_compiled_in_steps_and_larger_ones_refused() -> None:
             ),
         ]
 
-    assert compile_chain(*question(*entries(2))).nodes
+    assert compile_chain(*chain_inputs(*entries(2))).nodes
     with pytest.raises(ChainError, match='"main" has more than 4096 nodes'):
         compiled(*entries(5))
 

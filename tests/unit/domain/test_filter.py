@@ -70,7 +70,7 @@ def test_errors(expression: str, problem: str) -> None:
     assert str(caught.value) == f"Failed to create boolean expression evaluator: {problem}"
 
 
-def test_selectors_may_be_judged_once_there_are_rows() -> None:
+def test_selectors_may_be_checked_once_there_are_rows() -> None:
     wanted = compile_filter("Nope == 1", c.HealthCheck, lenient=True)
     assert run_to_completion(wanted.select([])) == []
     with pytest.raises(FilterError, match=r'^Selector "Nope" is not valid$'):

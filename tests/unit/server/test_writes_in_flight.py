@@ -175,7 +175,7 @@ async def _settled_server(server: Any) -> None:
             await asyncio.sleep(0.01)
 
 
-def test_no_write_comes_between_the_judgement_of_another_and_its_change() -> None:
+def test_no_write_comes_between_the_authorization_of_another_and_its_change() -> None:
     """`db` registers an instance; `web` claims its ID before that is applied."""
 
     async def main() -> None:

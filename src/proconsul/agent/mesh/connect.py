@@ -61,11 +61,11 @@ class AgentConnect:
         elif not self._identity.acls_enabled:
             allowed = True
         else:
-            question = ACLAuthorizationRequest("service", request.service, "write")
+            wanted = ACLAuthorizationRequest("service", request.service, "write")
             answers = await self._rpc(
                 methods.ACL_AUTHORIZE,
                 RemoteACLAuthorizationRequest(
-                    datacenter=request.datacenter, requests=[question], token=request.token
+                    datacenter=request.datacenter, requests=[wanted], token=request.token
                 ),
             )
             allowed = any(answer.allow for answer in answers or ())

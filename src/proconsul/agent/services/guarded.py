@@ -66,7 +66,7 @@ class GuardedRegistrations:
             # Another sidecar may have taken the port meanwhile.
             present = registrations.with_sidecar(definition, self._state.services)
             for each, authorizer in zip(present, authorizers, strict=True):
-                access.judge_service(authorizer, each.service, check_ids(each))
+                access.authorize_service(authorizer, each.service, check_ids(each))
             await registrations.register_services(
                 present, replace_existing_checks=replace_existing_checks, defaults=defaults
             )
@@ -100,7 +100,7 @@ class GuardedRegistrations:
         authorizer = await self._access.authorizer(token)
 
         async def change() -> None:
-            self._access.judge_service_update(authorizer, service_id)
+            self._access.authorize_service_update(authorizer, service_id)
             self._registrations.remove_service(service_id)
             await self._registrations.flushed()
 
@@ -111,10 +111,10 @@ class GuardedRegistrations:
         check = definition.health_check(self._node)
         await self._access.vet_aliases(token, (definition,))
         authorizer = await self._access.authorizer(token)
-        self._access.judge_check(authorizer, check)
+        self._access.authorize_check(authorizer, check)
 
         async def change() -> None:
-            self._access.judge_check(authorizer, check)
+            self._access.authorize_check(authorizer, check)
             await self._registrations.register_check(
                 replace(definition, token=token or definition.token)
             )
@@ -126,7 +126,7 @@ class GuardedRegistrations:
         authorizer = await self._access.authorizer(token)
 
         async def change() -> None:
-            self._access.judge_check_update(authorizer, check_id)
+            self._access.authorize_check_update(authorizer, check_id)
             self._registrations.remove_check(check_id)
             await self._registrations.flushed()
 
@@ -134,17 +134,17 @@ class GuardedRegistrations:
 
     async def update_ttl(self, check_id: str, status: str, output: str, token: str) -> None:
         """A TTL check reports. Raises `LocalStateError` if it is not one."""
-        self._access.judge_check_update(await self._access.authorizer(token), check_id)
+        self._access.authorize_check_update(await self._access.authorizer(token), check_id)
         self._registrations.heartbeat(check_id, status, output)
         await self._settled()
 
     async def begin_maintenance(self, service_id: str | None, reason: str, token: str) -> None:
         """`service_id` is None for the whole node. Raises `UnknownIdError`."""
         authorizer = await self._access.authorizer(token)
-        self._access.judge_maintenance(authorizer, service_id)
+        self._access.authorize_maintenance(authorizer, service_id)
 
         async def change() -> None:
-            self._access.judge_maintenance(authorizer, service_id)
+            self._access.authorize_maintenance(authorizer, service_id)
             await self._registrations.maintenance.begin(service_id, reason)
 
         await self._apply(change)
@@ -154,7 +154,7 @@ class GuardedRegistrations:
         authorizer = await self._access.authorizer(token)
 
         async def change() -> None:
-            self._access.judge_maintenance(authorizer, service_id)
+            self._access.authorize_maintenance(authorizer, service_id)
             self._registrations.maintenance.end(service_id)
             await self._registrations.flushed()
 

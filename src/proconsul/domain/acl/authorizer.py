@@ -1,4 +1,4 @@
-"""The questions about permissions that endpoints ask before they answer (`acl/authorizer.go`).
+"""The permission checks that endpoints make before they respond (`acl/authorizer.go`).
 
 Every endpoint gets an `Authorizer`. Without ACLs, it is `AllowAll`.
 """

@@ -1,7 +1,7 @@
 """Creates authorizers from rules (acl/policy_authorizer.go, static_authorizer.go, chained_authorizer.go).
 
 Consul asks a chain: first the token's policies, then the default policy. Here, the default policy is included
-in the rules. Each question has one answer, from the rule with the exact name, or else with the longest
+in the rules. Each check has one result, from the rule with the exact name, or else with the longest
 prefix.
 """
 

@@ -169,12 +169,12 @@ def test_a_service_needs_no_right_to_its_node(monkeypatch: pytest.MonkeyPatch) -
         agent = _Agent()
         register = agent.catalog._register
 
-        def judged(request: c.RegisterRequest) -> None:
+        def authorized(request: c.RegisterRequest) -> None:
             if request.token == "service" and request.changes_node(agent.catalog.node):
                 raise denied()
             register(request)
 
-        monkeypatch.setattr(agent.catalog, "_register", judged)
+        monkeypatch.setattr(agent.catalog, "_register", authorized)
         agent.state.add_service(_service("web"), token="service")
         async with agent:
             await until(lambda: "web" in agent.catalog.services)

@@ -293,7 +293,7 @@ def test_a_change_of_hidden_keys_wakes_nobody(server: ServerInMemory) -> None:
     asyncio.run(main())
 
 
-def test_the_checks_of_a_registration_do_not_repeat_the_same_question(
+def test_the_checks_of_a_registration_do_not_repeat_the_same_request(
     server: ServerInMemory,
 ) -> None:
     asked: list[str] = []
