@@ -99,7 +99,7 @@ LIMITS = [
     ("Connections to a gRPC", "10 s", "interfaces.xds.server:HANDSHAKE_S", 10),
     ("Connections to a gRPC", "60 s", "interfaces.xds.server:IDLE_S", 60),
     ("Resources in one response", "4 MiB", "interfaces.xds.type_state:RESPONSE_BYTES_MAX", 4 * MIB),
-    ("Rules of intentions", "4 MiB", "envoy.encoding:RESOURCE_BYTES_MAX", 4 * MIB),
+    ("Rules of intentions", "4 MiB", "envoy.resources:RESOURCE_BYTES_MAX", 4 * MIB),
     ("Errors that are", "4,096", "domain.config_entries.entry:META_ERROR_CHARS_MAX", 4096),
     (
         "Denials in",

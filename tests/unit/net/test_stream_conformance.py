@@ -147,7 +147,7 @@ def test_half_close_lets_the_other_direction_go_on(check) -> None:
     async def test(left: PushStream, right: PushStream) -> None:
         await left.write(b"request")
         await left.write_eof()
-        assert await right.read_exactly(8) == b"request"
+        assert await right.read_exactly(7) == b"request"
         assert await right.read() == b""
         assert await right.read() == b""
         await right.write(b"answer" * 10000)
