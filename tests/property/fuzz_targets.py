@@ -36,7 +36,7 @@ from proconsul.domain.catalog import CheckServiceNode, HealthCheck, NodeService,
 from proconsul.domain.config_entries.entry import ConfigEntryError, InvalidEntryError
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.decoding import decode_steps
+from proconsul.domain.decoding import decode_large, token_in
 from proconsul.domain.filters.filter import FilterError, compile_filter
 from proconsul.domain.golang.decode import decode_service_definition
 from proconsul.domain.golang.json import to_json
@@ -55,7 +55,7 @@ from proconsul.state.errors import FsmError
 from proconsul.state.fsm import Fsm
 from proconsul.util import gobase64, goduration
 from proconsul.util.errors import ConfigError
-from proconsul.util.steps import Effort, run_to_completion
+from proconsul.util.steps import run_to_completion
 from proconsul.wire import (
     gotime,
     lzw,
@@ -71,6 +71,7 @@ from proconsul.wire import (
 from proconsul.wire.memberlist_crypto import Keyring
 from proconsul.wire.memberlist_packet import encode_compress, unwrap_packet
 from proconsul.wire.memberlist_stream import StreamReader, wrap_stream
+from proconsul.wire.msgpack_depth import count_values
 
 _KEY = b"k" * 16
 _SOURCE = ("127.0.0.9", 7946)
@@ -107,7 +108,7 @@ def _filter(text: str) -> object:
 
 
 def _groups(text: str) -> object:
-    return run_to_completion(compile_regexp(text).groups(text, Effort(10**6)))
+    return compile_regexp(text, captures=True).groups(text)
 
 
 # --- gossip
@@ -276,7 +277,7 @@ def _rpc() -> list[Target]:
     return [
         Target(
             "large RPC request",
-            lambda d: decode_steps(d, RegisterRequest),
+            lambda d: (count_values(d), token_in(d), decode_large(d, RegisterRequest)),
             [encode(_REGISTRATION)],
         ),
         Target("RPC requests", _all_of(netrpc.request_decoder), [call, call * 3]),

@@ -12,7 +12,7 @@ from proconsul.domain.discovery_chain.graph import COST_MAX, ChainTooLargeError,
 from proconsul.domain.discovery_chain.types import ChainEntries
 from proconsul.domain.intention_permissions import IntentionHTTPPermission, IntentionPermission
 
-LONG = "!" * 1025
+LONG = "x" * 4097
 REPEATED_DENIALS = (
     *[IntentionPermission("deny", IntentionHTTPPermission(path_prefix="/" * 256))] * 50,
     *[IntentionPermission("allow", IntentionHTTPPermission(path_prefix="/"))] * 50,
@@ -50,7 +50,7 @@ def test_a_host_that_is_too_long_is_not_split_into_labels() -> None:
     ],
 )
 def test_long_names_in_config_entries_are_refused(entry: c.ConfigEntry) -> None:
-    assert "at most 1024" in (excess_in_entry(entry) or "")
+    assert "at most 4096" in (excess_in_entry(entry) or "")
 
 
 @pytest.mark.parametrize(
@@ -63,7 +63,7 @@ def test_long_names_in_config_entries_are_refused(entry: c.ConfigEntry) -> None:
     ],
 )
 def test_long_names_in_proxies_are_refused(proxy: catalog.ConnectProxyConfig) -> None:
-    assert "at most 1024" in (excess_in_service(catalog.NodeService(proxy=proxy)) or "")
+    assert "at most 4096" in (excess_in_service(catalog.NodeService(proxy=proxy)) or "")
 
 
 def test_permissions_that_repeat_long_denials_are_refused() -> None:

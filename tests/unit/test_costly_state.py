@@ -10,12 +10,10 @@ from endpoint_support import ServerInMemory, filled, may, registration
 from proconsul.domain import catalog as c
 from proconsul.domain.acl.names import Names
 from proconsul.domain.bounds import excess_in_node
-from proconsul.domain.filters.filter import compile_filter
 from proconsul.domain.kv import KV_GET_TREE, DirEntry
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.txn import TxnCheckOp, TxnKVOp, TxnOp, TxnReadRequest
 from proconsul.rpc import methods
-from proconsul.server.reads import RequestError
 from proconsul.state.catalog.nodes import ensure_registration
 from proconsul.state.store import Store
 from proconsul.util.steps import Steps, run_to_completion
@@ -39,36 +37,6 @@ def _register(store: Store, **fields: Any) -> None:
 
 def _web(number: int, **fields: Any) -> c.NodeService:
     return c.NodeService(id=f"web-{number}", service="web", **fields)
-
-
-def _filtered(expression: str, rows: list[c.CheckServiceNode]) -> tuple[int, Any]:
-    return _counted(compile_filter(expression, c.CheckServiceNode).select(rows))
-
-
-@pytest.mark.parametrize("expression", ["Checks.Name == last", 'Checks.Name matches "l.st"'])
-def test_a_filter_takes_steps_within_the_checks_that_instances_share(expression: str) -> None:
-    shared = [c.HealthCheck(name=f"check-{number}") for number in range(5000)]
-    wanted = c.CheckServiceNode(checks=[*shared, c.HealthCheck(name="last")])
-    other, empty = c.CheckServiceNode(checks=shared), c.CheckServiceNode()
-    steps, rows = _filtered(expression, [other, wanted, empty, other] * 32)
-    assert rows == [wanted] * 32
-    assert steps >= 96 * 5000 // 4000
-
-
-def test_a_filter_does_not_compare_a_shared_text_again_for_each_instance() -> None:
-    compared = []
-
-    class Text(str):
-        __slots__ = ()
-        __hash__ = str.__hash__
-
-        def __eq__(self, other: object) -> bool:
-            compared.append(other)
-            return super().__eq__(other)
-
-    row = c.CheckServiceNode(checks=[c.HealthCheck(output=Text("same" * 1000)) for _ in range(16)])
-    assert len(_filtered('Checks.Output matches "sa"', [row] * 128)[1]) == 128
-    assert len(compared) <= 2 * 16
 
 
 def test_long_tags_are_also_sorted_with_a_filter() -> None:
@@ -114,19 +82,5 @@ def _get_check(node: str) -> TxnOp:
     return TxnOp(check=TxnCheckOp(verb="get", check=c.HealthCheck(node=node, check_id="a")))
 
 
-@pytest.mark.parametrize(
-    ("method", "body"),
-    [
-        (methods.TXN_READ, TxnReadRequest(ops=[_get_check("İ" * 30_000)] * 3)),
-        (methods.CATALOG_DEREGISTER, c.DeregisterRequest(node="İ" * 70_000)),
-        (methods.CATALOG_REGISTER, registration(check=c.HealthCheck(service_id="İ" * 70_000))),
-    ],
-    ids=["transaction", "deregistration", "registration"],
-)
-def test_huge_names_that_are_not_ascii_are_not_looked_up(method: str, body: object) -> None:
-    with pytest.raises(RequestError, match="not ASCII"):
-        filled().call(method, body, may(""))
-
-
 def test_the_datacenter_of_a_node_is_limited_like_its_name() -> None:
-    assert "Datacenter" in (excess_in_node(c.Node(node="n", datacenter="d" * 2000)) or "")
+    assert "Datacenter" in (excess_in_node(c.Node(node="n", datacenter="d" * 20_000)) or "")

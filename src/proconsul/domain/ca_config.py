@@ -10,7 +10,7 @@ import math
 from collections.abc import Mapping
 from typing import Any, ClassVar
 
-from proconsul.domain.bounds import ITEMS_MAX, size_of, too_long
+from proconsul.domain.bounds import size_of, too_long
 from proconsul.domain.errors import DomainError
 from proconsul.util.goduration import format_duration_ns, parse_duration_ns
 from proconsul.util.section import Section
@@ -61,10 +61,8 @@ class AuthorityConfig(Section, frozen=True):
 
 def parse(raw: Mapping[str, Any] | None) -> AuthorityConfig:
     """Parses and checks the settings in `raw`. Raises `CaConfigError` with Consul's text."""
-    size = size_of(raw, ITEMS_MAX)
-    if size.values > ITEMS_MAX:
-        raise CaConfigError(f"Config: the settings hold more than {ITEMS_MAX} values")
-    if problem := too_long("Config", size.chars, SETTINGS_CHARS_MAX):
+    size = size_of(raw)
+    if problem := too_long("Config", size.chars + size.values, SETTINGS_CHARS_MAX):
         raise CaConfigError(problem)
     found = _decoded(raw or {})
     if found.root_cert and not found.private_key:

@@ -53,33 +53,28 @@ def _decode_parts(data: memoryview, type_: Any) -> object:
         rows: list[object] = []
         for batch in _batches(msgspec.msgpack.decode(data, type=list[Raw])):
             if len(batch) == 1:
-                rows.append(decode_large(batch[0], get_args(type_)[0]))
+                rows.append(_decode_item(batch[0], get_args(type_)[0]))
             else:
                 rows += decode(msgspec.msgpack.encode(batch), type_)
         return rows
     if get_origin(type_) is dict:
         key_type, item_type = get_args(type_)
         items = msgspec.msgpack.decode(data, type=cast("Any", dict)[key_type, Raw])
-        return {key: decode_large(raw, item_type) for key, raw in items.items()}
+        return {key: _decode_item(raw, item_type) for key, raw in items.items()}
     if not isinstance(type_, type) or not issubclass(type_, msgspec.Struct):
         return decode(data, type_)
     if issubclass(type_, SelfMarshalled):
         return type_.from_wire(data)
     given = msgspec.msgpack.decode(data, type=dict[str, Raw])
-    present = [
-        (field, given[field.encode_name])
-        for field in declared_fields(type_)
-        if field.encode_name in given
-    ]
-    # As in `decode`, nil is the zero value of any type.
+    fields = [field for field in declared_fields(type_) if field.encode_name in given]
     return type_(
-        **{
-            field.name: zero_value(field.type)
-            if raw == NIL and field.type is not Raw
-            else decode_large(raw, field.type)
-            for field, raw in present
-        }
+        **{field.name: _decode_item(given[field.encode_name], field.type) for field in fields}
     )
+
+
+def _decode_item(raw: Raw, type_: Any) -> object:
+    """Go reads nil as the zero value of any type."""
+    return zero_value(type_) if raw == NIL and type_ is not Raw else decode_large(raw, type_)
 
 
 def _batches(items: list[Raw]) -> Iterator[list[Raw]]:

@@ -8,7 +8,7 @@ from msgspec import field
 
 from proconsul.domain.acl.types import REDACTED
 from proconsul.domain.base import GoStruct, Int64, Uint64
-from proconsul.domain.bounds import SETTINGS_MAX, excess, long_name, size_of, too_long
+from proconsul.domain.bounds import size_of
 from proconsul.domain.catalog import CheckServiceNode
 from proconsul.domain.options import QueryMeta, QueryOptions, QuerySource, WriteRequest
 from proconsul.domain.validate import check_node_meta
@@ -23,6 +23,8 @@ SESSION_BYTES_MAX = 4 << 20
 """The limit for one session's unnamed queries. They are limited because storing them needs no rights."""
 UNNAMED_BYTES_MAX = 32 << 20
 """The limit for the unnamed queries of all sessions together."""
+_FAILOVERS_MAX = 1024
+"""How many calls one execution may cause. A query may name the same datacenter many times."""
 
 
 class QueryDatacenterOptions(GoStruct, frozen=True, gc=False):
@@ -35,7 +37,7 @@ class QueryDatacenterOptions(GoStruct, frozen=True, gc=False):
         """Returns the datacenters to try, in order. `nearest` has all others, the nearest first."""
         chosen = nearest[: max(self.nearest_n, 0)]
         named = [dc for dc in self.datacenters or () if dc in nearest and dc not in chosen]
-        return [*chosen, *named]
+        return [*chosen, *named][:_FAILOVERS_MAX]
 
 
 class QueryDNSOptions(GoStruct, frozen=True, gc=False):
@@ -153,7 +155,7 @@ class PreparedQueryExplainResponse(QueryMeta, frozen=True, gc=False):
 
 def counted_bytes(query: PreparedQuery) -> int:
     """Returns the size of a query for the limits: 4 KiB, its texts, and 64 bytes for each item."""
-    size = size_of(query, 2 * SETTINGS_MAX)
+    size = size_of(query)
     return 4096 + size.chars + 64 * size.values
 
 
@@ -173,17 +175,7 @@ def query_problem(query: PreparedQuery) -> str | None:
         return f"Bad NearestN '{service.failover.nearest_n}', must be >= 0"
     if problem := check_node_meta(service.node_meta, allow_reserved=True):
         return problem
-    return (
-        excess(
-            Datacenters=service.failover.datacenters,
-            IgnoreCheckIDs=service.ignore_check_ids,
-            Tags=service.tags,
-            ServiceMeta=service.service_meta,
-        )
-        or too_long("its texts", size_of(query, 2 * SETTINGS_MAX).chars)
-        or long_name(TTL=query.dns.ttl)
-        or _ttl_problem(query.dns.ttl)
-    )
+    return _ttl_problem(query.dns.ttl)
 
 
 def _ttl_problem(ttl: str) -> str | None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from proconsul.domain.bounds import excess, excess_in_service
+from proconsul.domain.bounds import excess_in_service
 from proconsul.domain.definitions import (
     CheckType,
     DefinitionError,
@@ -29,7 +29,7 @@ def service_problem(definition: ServiceDefinition) -> str | None:
         return "Missing service name"
     if is_any_address(service.address):
         return "Invalid service address"
-    if wrong := _excess(definition):
+    if wrong := excess_in_service(service):
         return wrong
     if wrong := check_weights(service.weights):
         return f"Invalid Weights: {wrong}"
@@ -47,15 +47,9 @@ def service_problem(definition: ServiceDefinition) -> str | None:
         return None
     try:
         given = decode_service_definition(sidecar)
-        return _excess(given) or (_check_problem(given.checks))
+        return excess_in_service(given.service) or (_check_problem(given.checks))
     except (DefinitionError, GoDecodeError) as error:
         return f"Bad request: Invalid check in sidecar_service: {error}"
-
-
-def _excess(definition: ServiceDefinition) -> str | None:
-    service = definition.service
-    too_many = excess(Checks=definition.checks, Upstreams=service.proxy.upstreams)
-    return too_many or excess_in_service(service)
 
 
 def _check_problem(checks: Sequence[CheckType]) -> str | None:

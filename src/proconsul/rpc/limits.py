@@ -71,7 +71,7 @@ class SharedLimits:
     def __init__(self, value_bytes_max: int = defaults.KV_VALUE_BYTES_MAX) -> None:
         """`value_bytes_max` is the larger of `limits.kv_max_value_size` and `limits.txn_max_req_len`."""
         self.values_bytes_max = max(REQUEST_BYTES_MAX, value_bytes_max + ENVELOPE_BYTES_MAX)
-        """The limit for a request with values, and for each text in any request."""
+        """The limit for a request with values."""
         self.unfinished = ByteBudget[Holder](UNFINISHED_BYTES_MAX)
         self.unsent = ByteBudget[Holder](UNSENT_BYTES_MAX)
 

@@ -49,8 +49,6 @@ class RaftStats(GoStruct, frozen=True, gc=False):
     last_index: int = 0
 
 
-_REGISTRATION_BYTES_MAX = 2 << 20
-"""This allows the largest HTTP body, and 450 checks with outputs of the default size."""
 _LARGE: Any = {"request_bytes_max": LARGE_REQUEST_BYTES_MAX}
 _VALUES: Any = {**_LARGE, "has_values": True}
 _HERE, _DC, _PRIMARY = Route.HERE, Route.DATACENTER, Route.PRIMARY
@@ -70,9 +68,7 @@ STATUS_PING = Method("Status.Ping", Empty | None, Empty, _HERE)
 STATUS_LEADER = Method("Status.Leader", o.DCSpecificRequest, str, _DC)
 STATUS_PEERS = Method("Status.Peers", o.DCSpecificRequest, list[str] | None, _DC)
 STATUS_RAFT_STATS = Method("Status.RaftStats", Empty | None, RaftStats, _HERE)
-CATALOG_REGISTER = _write(
-    "Catalog.Register", c.RegisterRequest, Empty, request_bytes_max=_REGISTRATION_BYTES_MAX
-)
+CATALOG_REGISTER = _write("Catalog.Register", c.RegisterRequest, Empty, **_LARGE)
 CATALOG_DEREGISTER = _write("Catalog.Deregister", c.DeregisterRequest, Empty)
 CATALOG_LIST_DATACENTERS = Method(
     "Catalog.ListDatacenters", o.DatacentersRequest, list[str] | None, _HERE
@@ -250,7 +246,7 @@ INTERNAL_GATEWAY_SERVICE_DUMP = Method(
 DISCOVERY_CHAIN_GET = Method(
     "DiscoveryChain.Get", mr.DiscoveryChainRequest, dc.DiscoveryChainResponse
 )
-CONFIG_ENTRY_APPLY = _write("ConfigEntry.Apply", ce.ConfigEntryRequest, bool, _PRIMARY)
+CONFIG_ENTRY_APPLY = _write("ConfigEntry.Apply", ce.ConfigEntryRequest, bool, _PRIMARY, **_LARGE)
 CONFIG_ENTRY_DELETE = _write(
     "ConfigEntry.Delete", ce.ConfigEntryRequest, ce.ConfigEntryDeleteResponse, _PRIMARY
 )

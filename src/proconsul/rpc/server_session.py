@@ -57,9 +57,7 @@ class RpcServerSession:
         """Without `shared`, this stream shares its limits with no other."""
         self._stream, self._dispatch, self._metrics = stream, dispatch, metrics
         self._shared = shared = shared or SharedLimits()
-        self._decoder = request_decoder(
-            request_bytes_max, shared.request_bytes_max, shared.values_bytes_max
-        )
+        self._decoder = request_decoder(request_bytes_max, shared.request_bytes_max)
         self._deadline: float | None = None
         """The time by which the current message must be complete."""
         self._task: asyncio.Task[object] | None = None

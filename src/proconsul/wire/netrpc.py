@@ -48,8 +48,8 @@ _SEQ = struct.Struct(">Q")
 class TooLargeError(WireError):
     """The request of `method` is too large. The bytes after it in the stream are lost."""
 
-    def __init__(self, method: str, seq: int, bytes_max: int, what: str = "the request") -> None:
-        super().__init__(f"{what} of {method} is larger than {bytes_max} bytes")
+    def __init__(self, method: str, seq: int, bytes_max: int) -> None:
+        super().__init__(f"the request of {method} is larger than {bytes_max} bytes")
         self.method, self.seq = method, seq
 
 
@@ -120,7 +120,6 @@ class _Limits(NamedTuple):
     bytes_max: int
     header_bytes_max: int
     bytes_max_of: SizeOf | None = None
-    text_bytes_max: int | None = None
 
 
 class _ParsedHeader(msgspec.Struct, rename="pascal", forbid_unknown_fields=True, gc=False):
@@ -138,7 +137,7 @@ class _Splitter:
     """Finds (header, body) pairs in a stream of msgpack values, and continues when more bytes arrive."""
 
     def __init__(self, limits: _Limits) -> None:
-        self._bytes_max, self._header_bytes_max, self._bytes_max_of, self._text_bytes_max = limits
+        self._bytes_max, self._header_bytes_max, self._bytes_max_of = limits
         self._unpacker: msgpack.Unpacker | None = None
         """Exists only while an unfinished message needs it, because a peer may open thousands of streams."""
         self._pending = bytearray()
@@ -214,7 +213,7 @@ class _Splitter:
             if self._header is None:
                 self._check_header(self._base + len(self._pending))
             else:
-                self._keep_unfinished(self._header, unpacker.tell())
+                self._keep_unfinished(self._header)
             return None
         except (ValueError, TypeError, OverflowError) as error:
             # FormatError, StackError (more than 1,024 levels) and exceeded limits are ValueErrors.
@@ -228,13 +227,10 @@ class _Splitter:
         self._header, self._parts, self._parts_bytes = None, [], 0
         return pair
 
-    def _keep_unfinished(self, header: Header, skipped: int) -> None:
-        """Checks and keeps the beginning of a body. The unpacker still holds all bytes after `skipped`."""
+    def _keep_unfinished(self, header: Header) -> None:
+        """Checks and keeps the beginning of a body."""
         end = self._base + len(self._pending)
         self._check_body(header, end)
-        if self._text_bytes_max is not None and end - skipped > self._text_bytes_max:
-            method, limit = _text(header, "ServiceMethod"), self._text_bytes_max
-            raise TooLargeError(method, _seq(header), limit, "a text in the request")
         if len(self._pending) >= PART_BYTES:
             self._take_part(end)
 
@@ -282,7 +278,7 @@ class MessageDecoder(Generic[T]):
             header, body = _SHORT_MESSAGE.decode(_PAIR + data)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
             return False
-        bytes_max, header_bytes_max, bytes_max_of, _ = self._limits
+        bytes_max, header_bytes_max, bytes_max_of = self._limits
         if bytes_max_of is not None:
             bytes_max = bytes_max_of(header.service_method)
         if len(body) > bytes_max or len(data) - len(body) > header_bytes_max:
@@ -308,16 +304,12 @@ class MessageDecoder(Generic[T]):
 def request_decoder(
     bytes_max: int = MESSAGE_BYTES_MAX,
     bytes_max_of: SizeOf | None = None,
-    text_bytes_max: int | None = None,
 ) -> MessageDecoder[Request]:
     """Returns the decoder for the server's side.
 
-    `bytes_max_of` limits the body depending on its method. `text_bytes_max` limits each string in it, because
-    the unpacker copies an unfinished string whenever its buffer grows.
+    `bytes_max_of` limits the body depending on its method.
     """
-    return MessageDecoder(
-        _request, _Limits(bytes_max, REQUEST_HEADER_BYTES_MAX, bytes_max_of, text_bytes_max)
-    )
+    return MessageDecoder(_request, _Limits(bytes_max, REQUEST_HEADER_BYTES_MAX, bytes_max_of))
 
 
 def response_decoder(bytes_max: int = MESSAGE_BYTES_MAX) -> MessageDecoder[Response]:

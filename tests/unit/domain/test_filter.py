@@ -60,8 +60,8 @@ def test_chosen_rows(expression: str, chosen: list[int]) -> None:
             'Failed to compile regular expression "(": error parsing regexp: missing closing ): `(`',
         ),
         ("(" * 100 + "Node == a" + ")" * 100, "parentheses are nested more than 32 deep"),
-        ("a" * 20_000, "expression of 20000 characters is too long"),
-        (" or ".join(["Node == a"] * 300), "Number of match expressions (300) exceeds the limit (256)"),
+        ("a" * 70_000, "expression of 70000 characters is too long"),
+        (" or ".join(["Node matches `a{900}`"] * 3), "the regular expressions of the filter are too large"),
     ],
 )  # fmt: skip
 def test_errors(expression: str, problem: str) -> None:
@@ -77,10 +77,10 @@ def test_selectors_may_be_checked_once_there_are_rows() -> None:
         run_to_completion(wanted.select([c.HealthCheck()]))
 
 
-def test_expensive_expressions_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(filter_module, "EFFORT_MAX", 200_000)
+@pytest.mark.parametrize("limit", ["COST_MAX", "ROW_COST_MAX"])
+def test_expensive_expressions_end(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(filter_module, limit, 100_000)
     wanted = compile_filter("Node matches `(a|b)*a[ab]{400}c`", c.Node)
     rows = [c.Node(node=f"{n:b}".replace("0", "a").replace("1", "b") * 40) for n in range(9999)]
-    remedy = r"takes too long for 9999 rows: ask for fewer rows, or compare with == instead"
-    with pytest.raises(FilterError, match=r"^the filter `Node matches .*` " + remedy):
+    with pytest.raises(FilterError, match="the filter takes too long: ask for fewer rows"):
         run_to_completion(wanted.select(rows))

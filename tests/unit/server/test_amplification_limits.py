@@ -14,7 +14,6 @@ from proconsul.domain import kv, txn
 from proconsul.domain import options as o
 from proconsul.domain import session as s
 from proconsul.domain.acl.authorizer import AllowAll
-from proconsul.domain.bounds import excess_in_node, excess_in_service
 from proconsul.domain.definitions import ServiceDefinition
 from proconsul.domain.registration import service_problem
 from proconsul.domain.validate import free_form_problem
@@ -31,10 +30,10 @@ LONG = "x" * 3000
 @pytest.mark.parametrize(
     ("fields", "text"),
     [
-        ({"tags": [LONG] * 22}, "Name, ID and Tags: 66006 characters are too many"),
-        ({"service": LONG}, "Name: 3000 characters are too many, at most 1024"),
+        ({"tags": [LONG] * 700}, "bytes are too many, at most 2097152"),
+        ({"service": LONG * 6}, "Name: 18000 characters are too many, at most 16384"),
         ({"kind": "mine"}, 'Kind: "mine" is unknown'),
-        ({"proxy": c.ConnectProxyConfig(config={"a": [LONG] * 400})}, "Proxy: 1200001 characters"),
+        ({"proxy": c.ConnectProxyConfig(config={"a": [LONG] * 700})}, "bytes are too many"),
     ],
 )
 def test_servers_and_agents_refuse_the_same_services(fields: dict[str, Any], text: str) -> None:
@@ -55,15 +54,29 @@ def test_long_tags_many_checks_and_kinds_of_later_versions_are_accepted() -> Non
 @pytest.mark.parametrize(
     ("fields", "text"),
     [
-        ({"node": LONG}, "Node: 3000 characters"),
-        ({"node_meta": {str(n): LONG for n in range(30)}}, "NodeMeta and TaggedAddresses"),
-        ({"check": c.HealthCheck(name=LONG)}, "CheckID: 3000 characters"),
-        ({"check": c.HealthCheck(name="a", service_tags=["t"] * 5000)}, "more than 4096 values"),
+        ({"node": LONG * 6}, "Node: 18000 characters"),
+        ({"node_meta": {str(n): LONG for n in range(700)}}, "bytes are too many"),
+        ({"check": c.HealthCheck(name=LONG * 11)}, "CheckID: 33000 characters"),
+        ({"node": LONG * 5, "checks": [c.HealthCheck(name="a")] * 3000}, "Node in all Checks"),
     ],
 )
 def test_what_other_rows_repeat_is_limited(fields: dict[str, Any], text: str) -> None:
     with pytest.raises(RequestError, match=text):
         ServerInMemory().call(methods.CATALOG_REGISTER, registration(**fields))
+
+
+def test_tags_times_checks_are_limited_over_several_requests() -> None:
+    server, service = ServerInMemory(), replace(WEB, tags=["x" * 1_000_000])
+    *checks, last = (
+        c.HealthCheck(node="ok-node", check_id=str(n), service_id="WEB") for n in range(34)
+    )
+    for _ in range(2):
+        server.call(methods.CATALOG_REGISTER, registration(service=service, checks=checks))
+    for more in ({"check": last}, {"service": replace(WEB, tags=["x" * 1_100_000])}):
+        with pytest.raises(RequestError, match="use fewer checks or shorter tags"):
+            server.call(methods.CATALOG_REGISTER, registration(**more))
+    request = txn.TxnRequest(ops=[txn.TxnOp(check=txn.TxnCheckOp("set", last))])
+    assert "fewer checks" in server.call(methods.TXN_APPLY, request).errors[0].what
 
 
 def test_known_mesh_gateways_may_change_when_no_more_are_admitted(
@@ -130,14 +143,6 @@ def test_errors_do_not_repeat_long_texts() -> None:
     assert go_quote("\u0101" * 100_000) == '"' + "\u0101" * 1024 + '"...'
     problem = free_form_problem({LONG: [0, None]}, "Config", nulls=False)
     assert problem == f"Config.{LONG[:128]}[1] is null: leave it out"
-
-
-def test_too_many_texts_are_refused_before_they_are_measured() -> None:
-    unmeasurable: Any = None
-    meta = dict.fromkeys(map(str, range(1025)), unmeasurable)
-    assert excess_in_node(c.Node(meta=meta)) == "Meta: 1025 are too many, at most 1024 are allowed"
-    problem = excess_in_service(replace(WEB, tags=[unmeasurable] * 1025))
-    assert problem == "Tags: 1025 are too many, at most 1024 are allowed"
 
 
 def test_a_session_may_depend_on_thousands_of_checks() -> None:

@@ -23,8 +23,6 @@ ROW_BYTES = 8 * 1024
 """The bytes added to the texts of each service and check, for its objects, its file and its output."""
 _VALUE_BYTES = 64
 """The bytes added to the text of each item of a list or map."""
-_VALUES_MAX = 1 << 16
-"""Measuring stops at this many values, which is more than the body of a request can have."""
 
 Kind = Literal["service", "check"]
 
@@ -61,7 +59,7 @@ def repeated_bytes(service: NodeService) -> int:
 
 
 def _bytes_of(parts: tuple[object, ...]) -> int:
-    size = size_of(parts, _VALUES_MAX)
+    size = size_of(parts)
     return ROW_BYTES + size.chars + size.values * _VALUE_BYTES
 
 

@@ -10,7 +10,7 @@ import msgspec
 from proconsul.agent.checks.probes import CheckSpec
 from proconsul.agent.config import AgentSettings
 from proconsul.agent.services.capacity import Claim, check_claim, repeated_bytes, service_claim
-from proconsul.domain.bounds import ITEMS_MAX, holds_more, long_check_id
+from proconsul.domain.bounds import long_check_id
 from proconsul.domain.catalog import CRITICAL, HealthCheck, NodeService, ServiceAddress, Weights
 from proconsul.domain.definitions import CheckType, DefinitionError, ServiceDefinition
 from proconsul.util.address import excess_in_target
@@ -105,10 +105,6 @@ def require_runnable(check: CheckType, settings: AgentSettings, *, local: bool) 
         check.validate()
     except DefinitionError as error:
         raise DefinitionError(f"Check is not valid: {error}") from None
-    if check.header and holds_more(check.header, ITEMS_MAX):  # every probe writes all of them
-        raise DefinitionError(
-            f"Check is not valid: Header has more than {ITEMS_MAX} names and values"
-        )
     for target in (
         check.http,
         check.tcp,

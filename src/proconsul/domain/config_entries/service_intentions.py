@@ -38,10 +38,10 @@ from proconsul.util.goquote import go_quote as quote
 
 SERVICE_INTENTIONS = "service-intentions"
 
-PERMISSIONS_MAX = 100
-"""The limit for one source. In Envoy's rules, each allowing permission repeats the denials before it."""
 REPEATED_DENIAL_CHARS_MAX = 64 * 1024
-"""The limit for the strings of these repeated denials. Envoy's patterns are up to 50 times as long."""
+"""In Envoy's rules, each allowing permission repeats the denials before it. This limits their strings for
+one source. Envoy's patterns are up to 50 times as long."""
+_DENIAL_CHARS_MIN = 16
 _STRING_BYTES_MAX = 512
 _METHODS = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE")
 _HEADER_NAME = re.compile(r":?[-!#$%&'*+.^_`|~0-9A-Za-z]{1,256}")
@@ -161,7 +161,7 @@ def _repetition_problems(where: str, permissions: list[IntentionPermission]) -> 
         if permission.action == ALLOW:
             repeated_chars += denied_chars
         else:
-            denied_chars += size_of(permission.http).chars
+            denied_chars += max(size_of(permission.http).chars, _DENIAL_CHARS_MIN)
     if repeated_chars > REPEATED_DENIAL_CHARS_MAX:
         yield (
             f"{where}.Permissions: each allowance repeats the denials before it, which makes more than "
@@ -197,8 +197,6 @@ def _source_problems(where: str, source: SourceIntention) -> Iterator[str]:
         yield f"{where}.Action must be omitted if Permissions are specified"
     if not source.permissions and source.action not in (ALLOW, DENY):
         yield f"{where}.Action must be set to 'allow' or 'deny'"
-    if len(source.permissions or ()) > PERMISSIONS_MAX:
-        yield f"{where}.Permissions: at most {PERMISSIONS_MAX} are allowed, combine some with PathRegex"
 
 
 def _permission_problems(where: str, permission: IntentionPermission) -> Iterator[str]:

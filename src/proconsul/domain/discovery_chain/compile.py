@@ -28,8 +28,6 @@ from proconsul.domain.discovery_chain.graph import (
 from proconsul.util.goquote import go_quote
 
 CONNECT_TIMEOUT_NS = 5_000_000_000
-NODES_MAX = 4096
-"""The limit for a chain. Each service can lead to a thousand others."""
 SPLITS_MAX = 10_000
 """The limit for one splitter after others were merged into it, since their splits multiply."""
 MERGED_SPLITS_MAX = 100_000
@@ -47,7 +45,6 @@ def compile_chain(request: t.CompileRequest, entries: t.ChainEntries) -> t.Compi
         request.datacenter,
         entries,
         plain=bool(override) and override not in HTTP_PROTOCOLS,
-        nodes_max=NODES_MAX,
         cost_max=2 * COST_MAX,  # the leader's check does not count the merging of splits
     )
     start = graph.assemble()

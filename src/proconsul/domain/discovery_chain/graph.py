@@ -94,11 +94,10 @@ class Graph:
         entries: ChainEntries,
         *,
         plain: bool = False,
-        nodes_max: int = sys.maxsize,
         cost_max: int = sys.maxsize,
     ) -> None:
         self._service, self._datacenter, self._entries = service, datacenter, entries
-        self._plain, self._nodes_max, self._cost_left = plain, nodes_max, cost_max
+        self._plain, self._cost_left = plain, cost_max
         self._default_protocol = protocol_of(None, entries.proxy)
         self._splitters: dict[str, Node] = {}
         self._resolvers: dict[str, Node] = {}
@@ -187,11 +186,6 @@ class Graph:
                 following = self._resolve(self._target(other, split.service_subset))
             splits.append((split, following.key))
             self.spend(_EDGE_COST + len(other))
-            if len(self.nodes) > self._nodes_max:
-                raise ChainError(
-                    f"discovery chain {go_quote(self._service)} has more than "
-                    f"{self._nodes_max} nodes"
-                )
         return self._splitters.get(service)
 
     def _add_splitter(self, service: str) -> list[_Unfinished]:

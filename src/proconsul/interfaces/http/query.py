@@ -11,8 +11,8 @@ from proconsul.net.http import Request
 from proconsul.util.goduration import parse_duration_ns
 from proconsul.util.goquote import go_quote
 
-PARAMETERS_MAX = 2048
-"""The most parameters of one request. Go has had a limit of 10,000 since 2025."""
+PARAMETERS_MAX = 10_000
+"""The most parameters of one request, as in Go since 2025."""
 LIST_CHARS_MAX = 1024
 """How much is read of a header that is a list, such as Accept. Real clients send far shorter ones."""
 _BAD_ESCAPE = re.compile(rb"%(?![0-9a-fA-F]{2})")

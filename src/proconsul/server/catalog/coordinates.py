@@ -11,7 +11,7 @@ from proconsul.cluster.router import Router
 from proconsul.cluster.server_members import server_of
 from proconsul.domain import coordinate as co
 from proconsul.domain import options as o
-from proconsul.domain.bounds import long_name, too_long
+from proconsul.domain.bounds import NAME_CHARS_MAX, too_long
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.gossip.core.serf import Coordinate, Member, MemberStatus
@@ -50,7 +50,7 @@ class Coordinates:
     async def update(self, request: co.CoordinateUpdateRequest, call: Call) -> Empty:
         if not is_valid(request.coord):
             raise RequestError("invalid coordinate")
-        refuse(long_name(Node=request.node))
+        refuse(too_long("Node", len(request.node), NAME_CHARS_MAX))
         refuse(too_long("Segment", len(request.segment), SEGMENT_CHARS_MAX))
         if request.coord is None or len(request.coord.vec or ()) != DIMENSIONALITY:
             raise RequestError("incompatible coordinate")

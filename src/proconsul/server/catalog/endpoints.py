@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from proconsul.domain import catalog as c
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.bounds import excess_in_lookups, excess_in_node
+from proconsul.domain.bounds import excess_in_node
 from proconsul.domain.catalog import service_node
 from proconsul.domain.filters.filter import Filter
 from proconsul.domain.messages import MessageType
@@ -31,7 +31,7 @@ from proconsul.server.catalog.gateways import Gateways
 from proconsul.server.catalog.health import Health, wanted_tags
 from proconsul.server.catalog.internal import Internal
 from proconsul.server.catalog.near import near
-from proconsul.server.catalog.registration import prepared_registration
+from proconsul.server.catalog.registration import prepared_registration, refuse_repeated_tags
 from proconsul.server.catalog.write_permissions import authorize_deregister, authorize_register
 from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import QueryCache
@@ -63,7 +63,7 @@ class Catalog:
         check_node(request.node, request.id)
         if not request.address and not request.skip_node_update:
             raise RequestError("Must provide address if SkipNodeUpdate is not set")
-        refuse(excess_in_node(request.as_node(), "NodeMeta"))
+        refuse(excess_in_node(request.as_node()))
         async with self._context.write_slot(_estimated_bytes(request)):
             request = prepared_registration(request)
             if not call.authorizer.is_unrestricted():
@@ -71,11 +71,13 @@ class Catalog:
             authorize_register(request, call.authorizer, self._context.store.catalog)
             if request.service is not None:
                 refuse_surplus_gateway(request.node, request.service, self._context.store.catalog)
-            await self._context.apply(MessageType.REGISTER, request)
+            refuse_repeated_tags(
+                self._context.store.tables, request.node, request.service, request.checks or ()
+            )
+        await self._context.apply(MessageType.REGISTER, request)
         return Empty()
 
     async def deregister(self, request: c.DeregisterRequest, call: Call) -> Empty:
-        refuse(excess_in_lookups((request.node, request.service_id, request.check_id)))
         if not call.authorizer.is_unrestricted():
             await self._context.settled(MessageType.DEREGISTER, request)
         authorize_deregister(request, call.authorizer, self._context.store.catalog)

@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from msgspec.structs import replace
 
 from proconsul.domain import catalog as c
-from proconsul.domain.bounds import excess_in_checks, excess_in_service
+from proconsul.domain.base import encode
+from proconsul.domain.bounds import REPEATED_BYTES_MAX, excess_in_checks, excess_in_service
 from proconsul.domain.definitions import multierror
 from proconsul.domain.validate import check_service
 from proconsul.server.reads import RequestError, refuse
+from proconsul.state.tables import Tables
+from proconsul.util.gocase import go_lower
 
+_ORDINARY_TAGS_BYTES = 1024
+"""Smaller copies are not counted, because a check itself needs about as much memory."""
 _ANY_ADDRESSES = frozenset({"0.0.0.0", "::", "[::]"})
 
 
@@ -45,3 +52,26 @@ def _completed(check: c.HealthCheck, node: str) -> c.HealthCheck:
         # The state copies them from the service, so the log need not repeat them.
         service_tags=None if check.service_id else check.service_tags,
     )
+
+
+def refuse_repeated_tags(
+    tables: Tables, node: str, service: c.NodeService | None, checks: Sequence[c.HealthCheck]
+) -> None:
+    """Raises `RequestError` if the checks of an instance would repeat too many bytes of its name and tags."""
+    node, owners = go_lower(node), {go_lower(check.service_id) for check in checks}
+    stored = tables.services.get(node, {})
+    services = {key: stored[key] for key in owners if key in stored}
+    if service is not None:
+        services[go_lower(service.id)] = service
+    sizes = {key: len(encode((row.service, row.tags))) for key, row in services.items()}
+    if max(sizes.values(), default=0) <= _ORDINARY_TAGS_BYTES:
+        return
+    after = {**tables.checks.get(node, {}), **{go_lower(check.check_id): check for check in checks}}
+    if (
+        sum(sizes.get(go_lower(check.service_id), 0) for check in after.values())
+        > REPEATED_BYTES_MAX
+    ):
+        raise RequestError(
+            f"each check repeats the name and the tags of its service, which makes more than"
+            f" {REPEATED_BYTES_MAX} bytes: use fewer checks or shorter tags"
+        )

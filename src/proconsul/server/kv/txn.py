@@ -5,7 +5,7 @@ Writes to the catalog get the same checks and defaults as registrations.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from itertools import accumulate
 
 from msgspec.structs import replace
@@ -15,7 +15,6 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import is_byte_field, is_nil
 from proconsul.domain.bounds import (
     excess_in_checks,
-    excess_in_lookups,
     excess_in_node,
 )
 from proconsul.domain.errors import DomainError
@@ -36,7 +35,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.catalog.endpoints import check_node, refuse_surplus_gateway
-from proconsul.server.catalog.registration import prepared_service
+from proconsul.server.catalog.registration import prepared_service, refuse_repeated_tags
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.leader import LockDelays
 from proconsul.server.kv.txn_permissions import GET, TxnPermissions
@@ -136,9 +135,13 @@ class Txn:
             )
 
     def _check_state(self, op: TxnOp) -> None:
-        """Raises `RequestError` for a key with a lock delay, and for a mesh gateway beyond their limit."""
+        """Raises `RequestError` for a key with a lock delay, and for rows beyond the catalog's limits."""
+        store = self._context.store
+        if op.check is not None and op.check.verb in {"set", "cas"}:
+            refuse_repeated_tags(store.tables, op.check.check.node, None, [op.check.check])
         if op.service is not None and op.service.verb in {"set", "cas"}:
-            refuse_surplus_gateway(op.service.node, op.service.service, self._context.store.catalog)
+            refuse_surplus_gateway(op.service.node, op.service.service, store.catalog)
+            refuse_repeated_tags(store.tables, op.service.node, op.service.service, ())
         if op.kv is None or op.kv.verb != kv.KV_LOCK:
             return
         key = op.kv.dir_ent.key
@@ -182,20 +185,7 @@ def _value_bytes(request: TxnRequest) -> int:
 def _bounded(ops: list[TxnOp] | None) -> list[TxnOp]:
     if ops is not None and len(ops) > TXN_OPS_MAX:
         raise RequestError(f"Transaction contains too many operations ({len(ops)} > {TXN_OPS_MAX})")
-    refuse(excess_in_lookups(_catalog_names(ops or ())))
     return ops or []
-
-
-def _catalog_names(ops: Iterable[TxnOp]) -> Iterator[str]:
-    """Yields the names and IDs that the operations look up in the catalog."""
-    for op in ops:
-        if op.node is not None:
-            yield from (op.node.node.node, op.node.node.id)
-        if op.service is not None:
-            yield from (op.service.node, op.service.service.id)
-        if op.check is not None:
-            check = op.check.check
-            yield from (check.node, check.check_id, check.service_id)
 
 
 def _changes(op: TxnOp) -> bool:

@@ -11,14 +11,13 @@ from msgspec.structs import replace
 from proconsul.domain import options as o
 from proconsul.domain import session as s
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.bounds import long_name
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import QueryCache
-from proconsul.server.reads import RequestError, Sharing, meta, read, refuse, scan
+from proconsul.server.reads import RequestError, Sharing, meta, read, scan
 from proconsul.server.sessions.timers import SessionTimers
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.watch import QueryResult
@@ -65,7 +64,6 @@ class Sessions:
 
     def _completed(self, session: s.Session) -> s.Session:
         """Returns the session with its defaults and a new ID. All servers have to apply the same ID."""
-        refuse(long_name(TTL=session.ttl))
         behavior = session.behavior or s.BEHAVIOR_RELEASE
         if behavior not in {s.BEHAVIOR_RELEASE, s.BEHAVIOR_DELETE}:
             raise RequestError(f"Invalid Behavior setting '{behavior}'")

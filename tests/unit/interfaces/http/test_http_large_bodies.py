@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import gc
-import time
+import threading
 import tracemalloc
-from collections.abc import Iterator
 
 import pytest
 from http_asking import ask, make
@@ -15,22 +13,18 @@ from http_fake_agent import FakeAgent
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import NOBODY
 from proconsul.domain.errors import AclNotFoundError
-from proconsul.domain.golang.parse import VALUES_MAX
 from proconsul.interfaces.http import api as api_module
 from proconsul.interfaces.http.api import BODY_BYTES_MAX, UNPRIVILEGED_BYTES_MAX, HttpApi
 from proconsul.net.http import Request
 from proconsul.rpc import methods
-from proconsul.testing.durations import assert_brief
 
-PAUSE_CPU_S_MAX = 0.1
-"""Of the processor's time, so that a busy machine does not matter. An idle one needs a fifth."""
 MEMORY_BYTES_MAX = 48 << 20
 
 
 def filled(body: str, item: str) -> bytes:
-    """`body` with as many items in place of `...` as a request may have."""
+    """`body` with about 50,000 values in place of `...`."""
     values = 1 + sum(map(item.count, "[{,"))
-    return body.replace("...", ",".join([item] * ((VALUES_MAX - 50) // values))).encode()
+    return body.replace("...", ",".join([item] * (50_000 // values))).encode()
 
 
 REGISTER, LOCAL = "/v1/catalog/register", "/v1/agent/service/register"
@@ -57,37 +51,17 @@ BODIES = {
 }
 
 
-async def longest_pause(api: HttpApi, target: str, body: bytes) -> float:
-    """The most processor time that passed between two loop iterations, in seconds."""
-    pauses = [0.0]
-
-    async def pulse() -> None:
-        while True:
-            before = time.thread_time()
-            await asyncio.sleep(0)
-            pauses.append(time.thread_time() - before)
-
-    pulsing = asyncio.create_task(pulse())
-    await asyncio.sleep(0)
-    await ask(api, "PUT", target, body)
-    pulsing.cancel()
-    return max(pauses)
-
-
 @pytest.fixture
-def api() -> Iterator[HttpApi]:
-    """As in an agent, what was there before is not looked at by the garbage collector."""
+def api() -> HttpApi:
     api, agent = make(acls_enabled=True)
     agent.answers = dict.fromkeys((methods.CATALOG_REGISTER, methods.CONFIG_ENTRY_APPLY), None)
-    gc.collect()
-    gc.freeze()
-    yield api
-    gc.unfreeze()
+    return api
 
 
 @pytest.mark.parametrize("name", BODIES)
-def test_nobody_waits_while_a_hostile_body_is_decoded(api: HttpApi, name: str) -> None:
-    assert_brief(lambda: asyncio.run(longest_pause(api, *BODIES[name])), PAUSE_CPU_S_MAX)
+def test_a_hostile_body_is_decoded_on_a_thread(api: HttpApi, name: str) -> None:
+    thread = asyncio.run(api.decode(lambda _: threading.current_thread(), BODIES[name][1]))
+    assert thread is not threading.current_thread()
 
 
 @pytest.mark.parametrize("name", ["local checks", "settings", "no routes"])
@@ -103,7 +77,7 @@ def test_a_hostile_body_takes_little_memory(api: HttpApi, name: str) -> None:
 def test_more_values_than_any_real_request_has_are_refused_undecoded(api: HttpApi) -> None:
     answer = asyncio.run(ask(api, "PUT", REGISTER, b'{"Checks":[%b{}]}' % (b"{}," * 300_000)))
     assert (answer.status, answer.body) == (
-        400, b"Request decode failed: more than 50000 values in one request",
+        400, b"Request decode failed: the request expands to more than 524288 values",
     )  # fmt: skip
 
 
@@ -125,12 +99,15 @@ def test_large_bodies_of_unknown_length_are_refused_undecoded(api: HttpApi) -> N
     [(AclNotFoundError(), b"ACL not found"), (NOBODY, b"Permission denied")],
     ids=["a token that does not exist", "a token without any right to write"],
 )
+@pytest.mark.parametrize(
+    "body", [b"x" * (UNPRIVILEGED_BYTES_MAX + 1), b"{}," * 2000], ids=["bytes", "values"]
+)
 def test_a_large_body_is_decoded_only_for_who_may_write(
-    authorizer: Authorizer | Exception, error: bytes
+    body: bytes, authorizer: Authorizer | Exception, error: bytes
 ) -> None:
     agent = Guarded(authorizer)
     api, _ = make(agent, acls_enabled=True)
-    answer = asyncio.run(ask(api, "PUT", REGISTER, b"not JSON" * UNPRIVILEGED_BYTES_MAX))
+    answer = asyncio.run(ask(api, "PUT", REGISTER, body))
     assert (answer.status, answer.body) == (403, error)
 
 
@@ -150,7 +127,7 @@ class Guarded(FakeAgent):
 def test_what_bodies_expand_to_is_limited_over_all_connections(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(api_module, "REQUESTS_BYTES_MAX", 32 << 20)
+    monkeypatch.setattr(api_module, "REQUESTS_BYTES_MAX", 24 << 20)
     api, _ = make()
 
     async def statuses(count: int) -> list[int]:

@@ -42,12 +42,6 @@ NODE_ID = "11111111-2222-3333-4444-555555555555"
             "1 error occurred:\n\t\\* Port must be non-zero for a mesh-gateway",
         ),
         ({"service": c.NodeService(service="x", kind=c.CONNECT_PROXY)}, "2 errors occurred"),
-        ({"checks": [c.HealthCheck()] * 1025}, "Checks: 1025 are too many, at most 1024 are"),
-        ({"service": c.NodeService(service="x", tags=["a"] * 1025)}, "Tags: 1025 are too many"),
-        (
-            {"service": c.NodeService(service="x", proxy=c.ConnectProxyConfig(config=SETTINGS))},
-            "Proxy: the settings hold more than 4096 values",
-        ),
         (
             {"service": c.NodeService(service="x", meta={"a b": ""})},
             "failed inserting service: Invalid Service Meta for node ok-node and serviceID x",

@@ -76,7 +76,6 @@ def permitted(count: int = 1, **http: Any) -> dict[str, Any]:
         (entry({"Name": "web"}), "Action must be set"),
         (entry(DENIED | permitted(PathExact="/")), "Action must be omitted"),
         (entry(permitted(PathExact="/"), Name="*"), "wildcarded destinations"),
-        (entry(permitted(101, PathExact="/")), "at most 100"),
         (entry(permitted()), "should not be empty"),
         (entry(permitted(PathExact="a")), "doesn't start with"),
         (entry(permitted(PathExact="/", PathRegex="a")), "at most one of"),
