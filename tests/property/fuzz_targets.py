@@ -49,7 +49,7 @@ from proconsul.gossip import keyring_file
 from proconsul.gossip.core.memberlist import MemberlistConfig
 from proconsul.gossip.core.serf import Serf, SerfConfig
 from proconsul.gossip.core.serf.snapshot import parse_address, replay
-from proconsul.interfaces.http.acl import views as acl_views
+from proconsul.interfaces.http.acl import bodies as acl_views
 from proconsul.rpc.yamux.core import Session, YamuxConfig
 from proconsul.state.errors import FsmError
 from proconsul.state.fsm import Fsm

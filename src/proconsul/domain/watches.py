@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from functools import lru_cache
 from typing import Any
 
+from proconsul.domain.client_json import check_for_client, in_client_order
 from proconsul.domain.events import event_index
 from proconsul.util.errors import ConfigError
 
@@ -205,28 +205,6 @@ def _service(given: _Parameters) -> _Made:
     return f"/v1/health/service/{service}", query, lambda rows: list(map(_entry, rows)), False
 
 
-def in_client_order(service: dict[str, Any]) -> dict[str, Any]:
-    """Reorders the JSON of a service like `api.AgentService` of Consul's client.
-
-    That has `Meta` and `Port` before `Address`, and the indexes and the hash before `Proxy`.
-    """
-    return {key: service[key] for key in _client_keys(tuple(service))}
-
-
-@lru_cache(maxsize=64)
-def _client_keys(given: tuple[str, ...]) -> list[str]:
-    keys = list(given)
-    for moved, anchor in (
-        (("Meta", "Port"), "Address"),
-        (("CreateIndex", "ModifyIndex", "ContentHash"), "Proxy"),
-    ):
-        for key in moved:
-            if key in keys and anchor in keys:
-                keys.remove(key)
-                keys.insert(keys.index(anchor), key)
-    return keys
-
-
 def _entry(row: dict[str, Any]) -> dict[str, Any]:
     """Returns an instance with its fields in the order of Consul's client."""
     service = in_client_order(row["Service"])
@@ -240,21 +218,6 @@ def _checks(given: _Parameters) -> _Made:
         raise WatchError("Cannot specify service and state")
     path = f"/v1/health/checks/{service}" if service else f"/v1/health/state/{state or 'any'}"
     return path, stale, lambda rows: list(map(check_for_client, rows)), False
-
-
-def check_for_client(row: dict[str, Any]) -> dict[str, Any]:
-    """Converts the JSON of a check to that of Consul's client, whose `Definition` has a fixed set of
-    fields."""
-    given = row.get("Definition") or {}
-    spans = ("Interval", "Timeout", "DeregisterCriticalServiceAfter")
-    definition: dict[str, Any] = {name: given.get(name, "0s") for name in spans}
-    definition["HTTP"] = given.get("HTTP", "")
-    definition["Header"] = given.get("Header")
-    definition["Method"] = given.get("Method", "")
-    definition["Body"] = given.get("Body", "")
-    definition["TLSSkipVerify"] = given.get("TLSSkipVerify", False)
-    definition["TCP"] = given.get("TCP", "")
-    return row | {"Definition": definition}
 
 
 def _event(given: _Parameters) -> _Made:

@@ -80,8 +80,8 @@ ENTRY_TYPES: dict[str, type[ConfigEntry]] = {
         ServiceConfigEntry,
         ServiceResolverConfigEntry,
         ServiceSplitterConfigEntry,
-        ServiceRouterConfigEntry,
         IngressGatewayConfigEntry,
+        ServiceRouterConfigEntry,
         TerminatingGatewayConfigEntry,
         ServiceIntentionsConfigEntry,
     )

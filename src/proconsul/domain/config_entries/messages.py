@@ -77,7 +77,7 @@ class _Values:
         found, self._rest = self._rest[:size], self._rest[size:]
         return bytes(found)
 
-    def text(self) -> str:
+    def string(self) -> str:
         return msgpack.as_text(msgpack.unpack(self.raw()))
 
 
@@ -105,7 +105,7 @@ class ConfigEntryRequest(SelfMarshalled, frozen=True, gc=False):
     @override
     def from_wire(cls, data: bytes | memoryview) -> Self:
         values = _Values(data)
-        kind, body = values.text(), decode(values.raw(), _RequestBody)
+        kind, body = values.string(), decode(values.raw(), _RequestBody)
         entry = decode(*_packed(kind, body.Entry))
         return cls(body.Op, body.Datacenter, entry, body.Token)
 
@@ -120,7 +120,7 @@ def open_request(data: bytes | memoryview) -> tuple[str, str, bytes]:
     The kind may be one that only later versions know. Raises `WireError`.
     """
     values = _Values(data)
-    kind, body = values.text(), decode(values.raw(), _RequestBody)
+    kind, body = values.string(), decode(values.raw(), _RequestBody)
     return body.Op, kind, _struct(body.Entry)
 
 
@@ -136,13 +136,13 @@ def snapshot_record(kind: str, struct: bytes) -> bytes:
 
 
 class ConfigEntryDeleteResponse(GoStruct, frozen=True, gc=False):
-    """The answer to a deletion. Servers of Consul 1.8 send nothing, and always delete."""
+    """The response to a deletion. Servers of Consul 1.8 send nothing, and always delete."""
 
     deleted: bool = True
 
 
-class _Answer(QueryMeta, SelfMarshalled, frozen=True, gc=False):
-    """`QueryMeta` for answers with their own encoding."""
+class _Response(QueryMeta, SelfMarshalled, frozen=True, gc=False):
+    """`QueryMeta` for responses with their own encoding."""
 
     def _meta(self) -> QueryMeta:
         return QueryMeta(**_fields_of(self))
@@ -156,7 +156,7 @@ def _fields_of(meta: QueryMeta) -> dict[str, Any]:
     return {name: getattr(meta, name) for name in QueryMeta.__struct_fields__}
 
 
-class ConfigEntryResponse(_Answer, frozen=True, gc=False):
+class ConfigEntryResponse(_Response, frozen=True, gc=False):
     """One entry, or none."""
 
     entry: c.ConfigEntry | None = None
@@ -172,7 +172,7 @@ class ConfigEntryResponse(_Answer, frozen=True, gc=False):
     @override
     def from_wire(cls, data: bytes | memoryview) -> Self:
         values = _Values(data)
-        kind = values.text()
+        kind = values.string()
         entry = decode(*_packed(kind, values.raw())) if kind else None
         return cls(entry=entry, **_fields_of(decode(values.raw(), QueryMeta)))
 
@@ -182,7 +182,7 @@ class _ListBody(QueryMeta, frozen=True):
     entries: list[Raw] | None = None
 
 
-class IndexedConfigEntries(_Answer, frozen=True, gc=False):
+class IndexedConfigEntries(_Response, frozen=True, gc=False):
     """All entries of one kind. With kind "", these are all entries, which Go sends, but cannot decode."""
 
     kind: str = ""
@@ -198,7 +198,7 @@ class IndexedConfigEntries(_Answer, frozen=True, gc=False):
     def from_wire(cls, data: bytes | memoryview) -> Self:
         values = _Values(data)
         values.raw()  # the number of entries
-        kind, body = values.text(), decode_large(values.raw(), _ListBody)
+        kind, body = values.string(), decode_large(values.raw(), _ListBody)
         entries = (decode(*_packed(kind or _kind_in(raw), raw)) for raw in body.entries or ())
         return cls(kind=kind, entries=tuple(entries), **_fields_of(body))
 
@@ -229,7 +229,7 @@ def _unsupported(kind: str, raw: Raw) -> Unsupported | None:
     return Unsupported(kind, entry.name, f"unknown field {fields}") if fields else None
 
 
-class IndexedGenericConfigEntries(_Answer, frozen=True, gc=False):
+class IndexedGenericConfigEntries(_Response, frozen=True, gc=False):
     """Entries of all kinds."""
 
     entries: tuple[c.ConfigEntry, ...] = ()
@@ -247,7 +247,7 @@ class IndexedGenericConfigEntries(_Answer, frozen=True, gc=False):
         values, entries = _Values(data), list[c.ConfigEntry]()
         unsupported = []
         for _ in range(decode(values.raw(), int)):
-            kind = values.text()
+            kind = values.string()
             raw = Raw(values.raw())
             if found := _unsupported(kind, raw):
                 unsupported.append(found)
@@ -270,7 +270,7 @@ class _ServiceConfigBody(QueryMeta, frozen=True):
     expose: ExposeConfig = ExposeConfig()
 
 
-class ServiceConfigResponse(_Answer, frozen=True, gc=False):
+class ServiceConfigResponse(_Response, frozen=True, gc=False):
     """The settings of a service's proxy and its upstreams, as config entries define them."""
 
     proxy_config: dict[str, Any] | None = None

@@ -10,9 +10,9 @@ from functools import cache
 from typing import Any
 
 from proconsul.domain.catalog import CONNECT_PROXY, DEFAULT_WEIGHTS, HealthCheck, NodeService
+from proconsul.domain.client_json import check_for_client, in_client_order
 from proconsul.domain.fields import declared_fields
 from proconsul.domain.json_view import View, compile_view, json_view
-from proconsul.domain.watches import check_for_client, in_client_order
 
 _OMITTED_IF_EMPTY = ("CreateIndex", "ModifyIndex", "Proxy", "Connect")
 _ALWAYS_IN_UPSTREAM = frozenset({"DestinationName", "MeshGateway"})

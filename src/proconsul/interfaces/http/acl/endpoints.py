@@ -14,7 +14,7 @@ from proconsul.domain.errors import ACL_DISABLED, PermissionDeniedError
 from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.interfaces.http.acl import views
+from proconsul.interfaces.http.acl import bodies as views
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import ACL_NOT_FOUND, HttpError, translate, undecodable
 from proconsul.interfaces.http.json_body import Rows

@@ -19,7 +19,7 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.golang.decode import decode_struct
 from proconsul.domain.golang.parse import GoDecodeError, parse_json
 from proconsul.domain.json_view import json_view
-from proconsul.interfaces.http.acl import views
+from proconsul.interfaces.http.acl import bodies as views
 from proconsul.interfaces.http.acl.endpoints import (
     call_acl,
     decoded,

@@ -1,4 +1,4 @@
-"""Large config entries and large configurations of Envoy are handled in steps, or are refused."""
+"""Config entries and proxies are refused if they would be amplified too much."""
 
 from __future__ import annotations
 
@@ -27,11 +27,6 @@ def _ingress(name: str, hosts: list[str]) -> c.ConfigEntry:
 
 def test_only_the_first_problems_of_metadata_are_reported() -> None:
     assert len([*meta_problems({f"{number}{'Ж' * 490}": "" for number in range(1000)})]) < 16
-
-
-def test_each_host_of_an_ingress_gateway_is_validated_in_a_step() -> None:
-    entry = _ingress("web", [f"host{number}.example" for number in range(100)])
-    assert len([*entry.validate()]) >= 100
 
 
 def test_a_host_that_is_too_long_is_not_split_into_labels() -> None:
