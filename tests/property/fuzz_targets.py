@@ -49,7 +49,7 @@ from proconsul.gossip import keyring_file
 from proconsul.gossip.core.memberlist import MemberlistConfig
 from proconsul.gossip.core.serf import Serf, SerfConfig
 from proconsul.gossip.core.serf.snapshot import parse_address, replay
-from proconsul.interfaces.http.acl import bodies as acl_views
+from proconsul.interfaces.http.acl import bodies as acl_bodies
 from proconsul.rpc.yamux.core import Session, YamuxConfig
 from proconsul.state.errors import FsmError
 from proconsul.state.fsm import Fsm
@@ -492,11 +492,11 @@ def _text() -> list[Target]:
         Target("filter", _text_of(_filter), _FILTERS, (FilterError,)),
         Target("ACL rules", _text_of(_acl_rules), _RULES, (RulesError,)),
         Target("legacy ACL rules", _text_of(translate_legacy_rules), _RULES, (RulesError,)),
-        Target("ACL token", acl_views.read_token, _TOKENS, (GoDecodeError,)),
-        Target("ACL policy", acl_views.read_policy,
+        Target("ACL token", acl_bodies.read_token, _TOKENS, (GoDecodeError,)),
+        Target("ACL policy", acl_bodies.read_policy,
                [b'{"Name":"p","Rules":"key_prefix \\"\\" {}","Datacenters":["dc1"]}', *_TOKENS],
                (GoDecodeError,)),
-        Target("ACL role", acl_views.read_role,
+        Target("ACL role", acl_bodies.read_role,
                [b'{"Name":"r","Policies":[{"Name":"p"}]}', *_TOKENS], (GoDecodeError,)),
         Target("regular expression", _text_of(_groups), _REGEXPS, (RegexpError,)),
     ]  # fmt: skip

@@ -14,7 +14,7 @@ from proconsul.domain.errors import ACL_DISABLED, PermissionDeniedError
 from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.interfaces.http.acl import bodies as views
+from proconsul.interfaces.http.acl import bodies
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import ACL_NOT_FOUND, HttpError, translate, undecodable
 from proconsul.interfaces.http.json_body import Rows
@@ -85,7 +85,7 @@ def write_options(api: HttpApi, req: ApiRequest) -> dict[str, str]:
 
 async def bootstrap(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/acl/bootstrap creates the first management token. The body may choose its secret."""
-    given = await decoded(api, views.read_bootstrap, req, "Request")
+    given = await decoded(api, bodies.read_bootstrap, req, "Request")
     request = r.ACLBootstrapRequest(
         datacenter=api.config.datacenter, bootstrap_secret=given.bootstrap_secret
     )
@@ -118,7 +118,7 @@ async def policies(api: HttpApi, req: ApiRequest) -> Response:
 
 async def create_policy(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/acl/policy"""
-    row = await decoded(api, views.read_policy, req, "Policy")
+    row = await decoded(api, bodies.read_policy, req, "Policy")
     if row.id:
         raise refused("Cannot specify the ID when creating a new policy")
     return await _set_policy(api, req, row)
@@ -128,7 +128,7 @@ async def policy(api: HttpApi, req: ApiRequest) -> Response:
     """/v1/acl/policy/:id"""
     method, policy_id = req.request.method, req.rest
     if method == "PUT":
-        row = await decoded(api, views.read_policy, req, "Policy")
+        row = await decoded(api, bodies.read_policy, req, "Policy")
         if row.id not in ("", policy_id):
             raise refused("Policy ID in URL and payload do not match")
         return await _set_policy(api, req, replace(row, id=policy_id))
@@ -205,7 +205,7 @@ async def _read_role(api: HttpApi, req: ApiRequest, **selector: Any) -> Response
 
 
 async def _set_role(api: HttpApi, req: ApiRequest, role_id: str) -> Response:
-    row = await decoded(api, views.read_role, req, "Role")
+    row = await decoded(api, bodies.read_role, req, "Role")
     if row.id not in ("", role_id):
         raise refused("Role ID in URL and payload do not match")
     request = r.ACLRoleSetRequest(role=replace(row, id=role_id), **write_options(api, req))

@@ -19,7 +19,7 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.golang.decode import decode_struct
 from proconsul.domain.golang.parse import GoDecodeError, parse_json
 from proconsul.domain.json_view import json_view
-from proconsul.interfaces.http.acl import bodies as views
+from proconsul.interfaces.http.acl import bodies
 from proconsul.interfaces.http.acl.endpoints import (
     call_acl,
     decoded,
@@ -59,7 +59,7 @@ def _is_of_service(token: t.ACLTokenListStub, service: str) -> bool:
 async def create_token(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/acl/token"""
     return await _set_token(
-        api, req, await decoded(api, views.read_token, req, "Token"), create=True
+        api, req, await decoded(api, bodies.read_token, req, "Token"), create=True
     )
 
 
@@ -69,7 +69,7 @@ async def token(api: HttpApi, req: ApiRequest) -> Response:
     if method == "PUT" and accessor.endswith("/clone"):
         return await _clone_token(api, req, accessor.removesuffix("/clone"))
     if method == "PUT":
-        row = await decoded(api, views.read_token, req, "Token")
+        row = await decoded(api, bodies.read_token, req, "Token")
         if row.accessor_id not in ("", accessor):
             raise refused("Token Accessor ID in URL and payload do not match")
         row = replace(row, accessor_id=accessor)
@@ -150,7 +150,7 @@ async def _set_token(api: HttpApi, req: ApiRequest, row: t.ACLToken, *, create: 
 
 
 async def _clone_token(api: HttpApi, req: ApiRequest, accessor: str) -> Response:
-    row = replace(await decoded(api, views.read_token, req, "Token"), accessor_id=accessor)
+    row = replace(await decoded(api, bodies.read_token, req, "Token"), accessor_id=accessor)
     request = r.ACLTokenSetRequest(acl_token=row, create=True, **write_options(api, req))
     stored = await api.agent.rpc(methods.ACL_TOKEN_CLONE, request)
     return api.json(req, json_view(stored))
