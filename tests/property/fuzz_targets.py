@@ -29,7 +29,8 @@ from proconsul.cluster.server_meta import parse_server
 from proconsul.config.errors import SettingError
 from proconsul.config.sources import parse_text
 from proconsul.domain.acl.authorizers import authorizer
-from proconsul.domain.acl.rules import RulesError, Syntax, parse_rules
+from proconsul.domain.acl.parsing import parse_rules
+from proconsul.domain.acl.rules import RulesError, Syntax
 from proconsul.domain.acl.translate import translate_legacy_rules
 from proconsul.domain.base import GoStruct, SelfMarshalled, decode, encode, raw_bytes
 from proconsul.domain.catalog import CheckServiceNode, HealthCheck, NodeService, RegisterRequest
@@ -37,11 +38,12 @@ from proconsul.domain.config_entries.entry import ConfigEntryError, InvalidEntry
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.decoding import decode_large, token_in
-from proconsul.domain.filters.filter import FilterError, compile_filter
-from proconsul.domain.golang.decode import decode_service_definition
+from proconsul.domain.filters.cache import compile_filter
+from proconsul.domain.filters.filter import FilterError
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.golang.parse import GoDecodeError, parse_json, with_floats
 from proconsul.domain.golang.weak_decode import WeakDecodeError
+from proconsul.domain.json_decode import decode_service_definition
 from proconsul.domain.json_view import json_view
 from proconsul.domain.messages import MessageType
 from proconsul.domain.regexp import RegexpError, compile_regexp

@@ -8,7 +8,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from proconsul.domain.acl.authorizers import PolicyAuthorizer, authorizer
-from proconsul.domain.acl.rules import PolicyRules, Resource, Rule, parse_rules, takes_precedence
+from proconsul.domain.acl.parsing import parse_rules
+from proconsul.domain.acl.rules import PolicyRules, Resource, Rule, takes_precedence
 
 LEVELS = ("deny", "read", "list", "write")
 NAMES = st.text("ab/\U0010ffff", max_size=4)

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 from services_support import NODE, FakeCatalog, RefusedError, denied, tokens
 
-from proconsul.agent.services.local import LocalState, LocalStateError
+from proconsul.agent.local_state import LocalState, LocalStateError
 from proconsul.agent.sync import anti_entropy
 from proconsul.agent.sync.anti_entropy import AntiEntropy
 from proconsul.domain import catalog as c

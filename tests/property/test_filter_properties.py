@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from proconsul.domain import catalog as c
+from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.filters.fields import Fields, Mapping, Record, Sequence, fields_of
-from proconsul.domain.filters.filter import compile_filter
 from proconsul.domain.filters.grammar import parse
 from proconsul.domain.filters.tree import Both, Either, Expression, Match, Not, Operator
 from proconsul.util.steps import run_to_completion

@@ -13,7 +13,7 @@ from proconsul.cluster.router import Router
 from proconsul.domain import catalog as c
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer, Scope
 from proconsul.domain.acl.authorizers import PolicyAuthorizer, authorizer
-from proconsul.domain.acl.rules import parse_rules
+from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import BlockingLimits

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from proconsul.agent.services.local import LocalState, LocalStateError
+from proconsul.agent.local_state import LocalState, LocalStateError
 from proconsul.domain import catalog as c
 from proconsul.domain import federation as f
 from proconsul.domain import kv

@@ -10,10 +10,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from proconsul.agent.local_state import LocalState
 from proconsul.agent.proxies.environment import ProxyEnvironment
 from proconsul.agent.proxies.queries import ProxyQueries
 from proconsul.agent.proxies.source import ProxySource
-from proconsul.agent.services.local import LocalState
 from proconsul.domain import catalog as c
 from proconsul.domain.acl.authorizers import EVERYTHING
 from proconsul.domain.acl.requests import ACLTokenResponse

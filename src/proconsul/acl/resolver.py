@@ -19,14 +19,8 @@ from proconsul.acl.token_rows import TokenRows, TokenSource
 from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
-from proconsul.domain.acl.rules import (
-    NO_RULES,
-    PolicyRules,
-    RulesError,
-    Syntax,
-    merge_rules,
-    parse_rules,
-)
+from proconsul.domain.acl.parsing import parse_rules
+from proconsul.domain.acl.rules import NO_RULES, PolicyRules, RulesError, Syntax, merge_rules
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
 from proconsul.rpc.token_watches import TokenWatches
 from proconsul.runtime.workers import compute

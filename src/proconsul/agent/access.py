@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from proconsul.acl.resolver import ENTRIES_MAX, ROOTS, RootDeniedError, TokenResolver
-from proconsul.agent.services.local import LocalState
+from proconsul.agent.local_state import LocalState
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import EVERYTHING, agent_master

@@ -23,6 +23,7 @@ from proconsul.agent.coordinates import CoordinateSender
 from proconsul.agent.core import AgentCore
 from proconsul.agent.events import UserEvent as FiredEvent
 from proconsul.agent.events import UserEvents
+from proconsul.agent.local_state import LocalState
 from proconsul.agent.membership import Membership
 from proconsul.agent.mesh.connect import AgentConnect
 from proconsul.agent.mesh.holdings import Holdings
@@ -30,7 +31,6 @@ from proconsul.agent.mesh.leaf import LeafManager
 from proconsul.agent.self_view import program_stats, self_view
 from proconsul.agent.services.configured import ConfiguredDefinitions
 from proconsul.agent.services.guarded import GuardedRegistrations
-from proconsul.agent.services.local import LocalState
 from proconsul.agent.services.registrations import Registrations
 from proconsul.agent.sync.anti_entropy import AntiEntropy
 from proconsul.agent.sync.catalog_writer import NodeIdentity

@@ -20,7 +20,7 @@ from proconsul.cluster.identity import Identity
 from proconsul.config.model import AgentConfig
 from proconsul.config.tls import openssl_ciphers
 from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
-from proconsul.domain.golang.decode import decode_service_definition, decode_struct
+from proconsul.domain.json_decode import decode_service_definition, decode_struct
 from proconsul.domain.operator import AutopilotConfig
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.raft.core.types import Config as RaftConfig

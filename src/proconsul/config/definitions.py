@@ -14,8 +14,8 @@ from proconsul.config.errors import SettingError
 from proconsul.config.schema import CHECK, SERVICE, Kind, ListOf, MapOf
 from proconsul.domain.definitions import CheckType, DefinitionError, validate_status
 from proconsul.domain.fields import declared_fields
-from proconsul.domain.golang.decode import decode_service_definition
 from proconsul.domain.golang.parse import GoDecodeError
+from proconsul.domain.json_decode import decode_service_definition
 from proconsul.domain.later_fields import WITHOUT_EFFECT, without_field, without_later_fields
 from proconsul.domain.registration import service_problem
 from proconsul.util.goduration import format_duration_ns

@@ -7,15 +7,17 @@ checks, and a name in each target of a discovery chain. The number of items in a
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import astuple
 
 from proconsul.domain import catalog as c
 from proconsul.domain.base import encode
-from proconsul.domain.config_entries.entry import ConfigEntry
 from proconsul.util.goquote import go_quote
+
+if TYPE_CHECKING:
+    from proconsul.domain.config_entries.entry import ConfigEntry
 
 NAME_CHARS_MAX = 16 * 1024
 """The limit for names, IDs and addresses in the catalog. They must fit into the URL that deletes them."""

@@ -17,8 +17,8 @@ from proconsul.domain.definitions import (
     multierror,
     validate_status,
 )
-from proconsul.domain.golang.decode import decode_service_definition
 from proconsul.domain.golang.parse import GoDecodeError
+from proconsul.domain.json_decode import decode_service_definition
 from proconsul.domain.validate import check_service, check_service_meta, check_weights
 
 

@@ -6,7 +6,8 @@ from functools import partial
 
 from msgspec import Struct
 
-from proconsul.domain.filters.filter import EVERYTHING, SHORT_CHARS_MAX, Filter, compile_filter
+from proconsul.domain.filters.cache import SHORT_CHARS_MAX, compile_filter
+from proconsul.domain.filters.filter import EVERYTHING, Filter
 from proconsul.runtime.budget import charge
 from proconsul.runtime.workers import compute
 

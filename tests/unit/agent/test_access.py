@@ -14,8 +14,8 @@ from proconsul.acl.remote_rows import Environment
 from proconsul.acl.resolver import RootDeniedError, TokenResolver
 from proconsul.acl.settings import AclSettings
 from proconsul.agent.access import Access
+from proconsul.agent.local_state import LocalState
 from proconsul.agent.membership import Membership
-from proconsul.agent.services.local import LocalState
 from proconsul.agent.tokens import AgentTokens, Kind
 from proconsul.domain import catalog as c
 from proconsul.domain import errors

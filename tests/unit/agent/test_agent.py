@@ -18,8 +18,8 @@ from proconsul.agent.agent import Agent
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.client import Client
 from proconsul.agent.config import AgentSettings
+from proconsul.agent.local_state import LocalState
 from proconsul.agent.server_core import ServerCore
-from proconsul.agent.services.local import LocalState
 from proconsul.agent.tokens import AgentTokens
 from proconsul.cluster import pools
 from proconsul.cluster.tags import NEW_LEADER_EVENT

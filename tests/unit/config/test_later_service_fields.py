@@ -9,7 +9,7 @@ import pytest
 from proconsul.config.load import load_config
 from proconsul.config.sockaddr import Interface
 from proconsul.domain.definitions import ServiceDefinition
-from proconsul.domain.golang.decode import decode_service_definition
+from proconsul.domain.json_decode import decode_service_definition
 from proconsul.util.errors import ConfigError
 
 

@@ -11,7 +11,7 @@ from typing import Any
 from proconsul.diagnostics.inventory.certificates import DatacenterCertificates, report
 from proconsul.domain import held_certificates as held
 from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
-from proconsul.domain.acl.rules import parse_rules
+from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.gossip.pool import QueryResult

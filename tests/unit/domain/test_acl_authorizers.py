@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from proconsul.domain.acl.authorizers import PolicyAuthorizer, agent_master, authorizer
-from proconsul.domain.acl.rules import NO_RULES, parse_rules
+from proconsul.domain.acl.parsing import parse_rules
+from proconsul.domain.acl.rules import NO_RULES
 
 LEVELS = ("deny", "read", "write")
 

@@ -7,7 +7,7 @@ import pytest
 from proconsul.domain.acl.authorizers import authorizer
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, answers
 from proconsul.domain.acl.identities import node_policy, service_policy, valid_in
-from proconsul.domain.acl.rules import parse_rules
+from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.types import MANAGEMENT_RULES, ACLNodeIdentity, ACLServiceIdentity
 from proconsul.domain.errors import DomainError
 

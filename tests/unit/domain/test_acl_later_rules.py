@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from proconsul.domain.acl.authorizers import authorizer
-from proconsul.domain.acl.rules import RulesError, Syntax, parse_rules
+from proconsul.domain.acl.parsing import parse_rules
+from proconsul.domain.acl.rules import RulesError, Syntax
 from proconsul.domain.acl.types import MANAGEMENT_RULES
 from proconsul.domain.config_entries.forms import make
 

@@ -4,15 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from proconsul.domain.acl.rules import (
-    PolicyRules,
-    Resource,
-    Rule,
-    RulesError,
-    Syntax,
-    merge_rules,
-    parse_rules,
-)
+from proconsul.domain.acl.parsing import parse_rules
+from proconsul.domain.acl.rules import PolicyRules, Resource, Rule, RulesError, Syntax, merge_rules
 
 ONE_OF_EACH = """
 acl = "write"

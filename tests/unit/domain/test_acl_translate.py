@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from proconsul.domain.acl.legacy import legacy_policy
-from proconsul.domain.acl.rules import RulesError, Syntax, merge_rules, parse_rules
+from proconsul.domain.acl.parsing import parse_rules
+from proconsul.domain.acl.rules import RulesError, Syntax, merge_rules
 from proconsul.domain.acl.translate import translate_legacy_rules
 
 LEGACY = """

@@ -9,7 +9,8 @@ import pytest
 
 from proconsul.domain import catalog as c
 from proconsul.domain.filters import filter as filter_module
-from proconsul.domain.filters.filter import FilterError, compile_filter
+from proconsul.domain.filters.cache import compile_filter
+from proconsul.domain.filters.filter import FilterError
 from proconsul.util.steps import run_to_completion
 
 ROWS = [

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from proconsul.domain.golang.decode import decode_struct
 from proconsul.domain.golang.parse import GoDecodeError, parse_json
+from proconsul.domain.json_decode import decode_struct
 from proconsul.domain.operator import AutopilotConfig
 
 

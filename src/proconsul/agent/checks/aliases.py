@@ -14,7 +14,7 @@ import msgspec
 from proconsul.agent.cache import Rights
 from proconsul.agent.checks.probes import CheckSpec
 from proconsul.agent.checks.runner import Update
-from proconsul.agent.services.local import LocalState
+from proconsul.agent.local_state import LocalState
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain.catalog import CONNECT_PROXY, CRITICAL, PASSING, WARNING, HealthCheck
 from proconsul.domain.options import NodeSpecificRequest

@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 from msgspec.structs import replace
 
 from proconsul.agent.checks.probes import CheckSpec
-from proconsul.agent.services.local import LocalState
+from proconsul.agent.local_state import LocalState
 from proconsul.domain.catalog import CONNECT_PROXY, ExposePath, NodeService
 from proconsul.domain.definitions import CheckType
 from proconsul.envoy.settings import Settings

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any
 
 from proconsul.agent.checks.probes import CheckSpec, Probes
-from proconsul.agent.services.local import LocalStateError
+from proconsul.agent.local_state import LocalStateError
 from proconsul.domain.catalog import CRITICAL, PASSING, WARNING
 from proconsul.runtime.scheduler import checkpoint, running_scheduler
 from proconsul.runtime.scope import TaskScope

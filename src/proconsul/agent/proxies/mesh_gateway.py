@@ -15,7 +15,8 @@ from proconsul.agent.proxies.mesh_instances import Group, mesh_instances
 from proconsul.domain.catalog import TERMINATING_GATEWAY, CheckServiceNode, NodeService
 from proconsul.domain.config_entries.kinds import ServiceResolverSubset
 from proconsul.domain.discovery_chain.graph import NO_RESOLVER
-from proconsul.domain.filters.filter import FilterError, compile_filter
+from proconsul.domain.filters.cache import compile_filter
+from proconsul.domain.filters.filter import FilterError
 from proconsul.envoy.endpoints import Endpoint
 from proconsul.envoy.mesh_gateway import (
     SERVICE_CONNECT_TIMEOUT_S,

@@ -13,6 +13,7 @@ from typing import Any
 
 from msgspec import msgpack
 
+from proconsul.agent.local_state import LocalState
 from proconsul.agent.proxies.environment import ProxyEnvironment
 from proconsul.agent.proxies.ingress_gateway import ingress_gateway_snapshot
 from proconsul.agent.proxies.inputs import ProxyInputs
@@ -20,7 +21,6 @@ from proconsul.agent.proxies.mesh_gateway import mesh_gateway_snapshot
 from proconsul.agent.proxies.queries import ProxyQueries
 from proconsul.agent.proxies.sidecar import sidecar_snapshot
 from proconsul.agent.proxies.terminating_gateway import terminating_gateway_snapshot
-from proconsul.agent.services.local import LocalState
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog import (
     CONNECT_PROXY,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from proconsul.agent.local_state import LocalState
 from proconsul.agent.services.definitions import service_id_of
-from proconsul.agent.services.local import LocalState
 from proconsul.agent.services.registrations import Registrations
 from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
 from proconsul.runtime.scheduler import checkpoint

@@ -7,9 +7,9 @@ from typing import NamedTuple
 
 import msgspec
 
+from proconsul.agent.capacity import Claim, check_claim, repeated_bytes, service_claim
 from proconsul.agent.checks.probes import CheckSpec
 from proconsul.agent.config import AgentSettings
-from proconsul.agent.services.capacity import Claim, check_claim, repeated_bytes, service_claim
 from proconsul.domain.bounds import long_check_id
 from proconsul.domain.catalog import CRITICAL, HealthCheck, NodeService, ServiceAddress, Weights
 from proconsul.domain.definitions import CheckType, DefinitionError, ServiceDefinition

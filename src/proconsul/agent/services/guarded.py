@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable
 from msgspec.structs import replace
 
 from proconsul.agent.access import Access
+from proconsul.agent.local_state import LocalState
 from proconsul.agent.services.definitions import check_ids, service_id_of
-from proconsul.agent.services.local import LocalState
 from proconsul.agent.services.registrations import Registrations
 from proconsul.cluster.identity import Identity
 from proconsul.domain.acl.gateways import gateway_denied, needs_existing_gateway

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from proconsul.agent.services.capacity import Claim, check_claim
-from proconsul.agent.services.local import LocalState
+from proconsul.agent.capacity import Claim, check_claim
+from proconsul.agent.local_state import LocalState
 from proconsul.agent.services.persisted import Persisted
 from proconsul.agent.services.stored import LOCAL
 from proconsul.domain.catalog import (

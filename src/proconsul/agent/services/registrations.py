@@ -12,12 +12,13 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 import msgspec
 
 from proconsul.agent.cache import Rights
+from proconsul.agent.capacity import check_claim
 from proconsul.agent.checks.aliases import AliasChecks
 from proconsul.agent.checks.exposed import ExposedChecks
 from proconsul.agent.checks.probes import CheckSpec, Probes
 from proconsul.agent.checks.runner import CheckRunner
 from proconsul.agent.config import AgentSettings
-from proconsul.agent.services.capacity import check_claim
+from proconsul.agent.local_state import LocalState, LocalStateError
 from proconsul.agent.services.central_config import CentralConfig
 from proconsul.agent.services.definitions import (
     Defined,
@@ -28,7 +29,6 @@ from proconsul.agent.services.definitions import (
     require_short_id,
 )
 from proconsul.agent.services.in_order import InOrder
-from proconsul.agent.services.local import LocalState, LocalStateError
 from proconsul.agent.services.maintenance import Maintenance
 from proconsul.agent.services.persisted import Persisted, Registration
 from proconsul.agent.services.sidecars import expanded, sidecar_id

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from proconsul.domain.catalog import CONNECT_PROXY, NodeService
 from proconsul.domain.definitions import CheckType, DefinitionError, ServiceDefinition, multierror
 from proconsul.domain.fields import Tag, tagged
-from proconsul.domain.golang.decode import decode_service_definition
+from proconsul.domain.json_decode import decode_service_definition
 from proconsul.domain.validate import check_service, check_service_meta
 from proconsul.util.address import host_port
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace
 
-from proconsul.agent.services.local import LocalState
+from proconsul.agent.local_state import LocalState
 from proconsul.agent.sync.catalog_writer import CatalogWriter, NodeIdentity
 from proconsul.agent.sync.changes import send_changes
 from proconsul.agent.sync.comparison import compare_checks, compare_services

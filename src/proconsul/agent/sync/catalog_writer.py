@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Struct, field
 
 from proconsul.agent.config import AgentSettings
-from proconsul.agent.services.local import CheckEntry, LocalState, ServiceEntry
+from proconsul.agent.local_state import CheckEntry, LocalState, ServiceEntry
 from proconsul.agent.sync.refusals import is_blocked, missing_right
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain import errors

@@ -9,7 +9,7 @@ from functools import partial
 from itertools import chain, islice
 from typing import TypeAlias
 
-from proconsul.agent.services.local import LocalState
+from proconsul.agent.local_state import LocalState
 from proconsul.agent.sync.catalog_writer import CatalogWriter
 from proconsul.agent.sync.refusals import is_refusal
 from proconsul.util.errors import ProconsulError

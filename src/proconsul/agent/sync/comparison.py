@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from proconsul.agent.services.local import LocalState
+from proconsul.agent.local_state import LocalState
 from proconsul.domain.catalog import CONSUL_SERVICE, SERF_CHECK_ID, HealthCheck, NodeService
 
 

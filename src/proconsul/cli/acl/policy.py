@@ -11,7 +11,8 @@ from proconsul.cli.client import Client
 from proconsul.cli.command import Command, connect, err
 from proconsul.cli.errors import CommandError, UsageError
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
-from proconsul.domain.acl.rules import RulesError, parse_rules
+from proconsul.domain.acl.parsing import parse_rules
+from proconsul.domain.acl.rules import RulesError
 from proconsul.util.goquote import go_quote
 
 _FIELDS = (

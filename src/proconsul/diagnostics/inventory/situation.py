@@ -10,7 +10,7 @@ from proconsul.diagnostics.inventory.routes import CallRoute
 from proconsul.domain import catalog
 from proconsul.domain.base import GoStruct
 from proconsul.domain.discovery_chain.types import DiscoveryTarget
-from proconsul.domain.filters.filter import compile_filter
+from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.mesh_rules import first_gateways, health_of, is_terminating
 from proconsul.server.queries.selection import Selector
 from proconsul.util.errors import ProconsulError

@@ -6,14 +6,8 @@ from collections.abc import Iterator, Sequence
 
 from proconsul.domain.acl.authorizers import PolicyAuthorizer
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, answers
-from proconsul.domain.acl.rules import (
-    NAMELESS,
-    PolicyRules,
-    Rule,
-    Syntax,
-    merge_rules,
-    parse_rules,
-)
+from proconsul.domain.acl.parsing import parse_rules
+from proconsul.domain.acl.rules import NAMELESS, PolicyRules, Rule, Syntax, merge_rules
 from proconsul.domain.acl.types import ACLPolicy
 from proconsul.domain.base import GoStruct
 

@@ -22,8 +22,6 @@ from proconsul.domain.errors import DomainError
 from proconsul.domain.regexp import compile_regexp
 from proconsul.util.steps import Steps
 
-SHORT_CHARS_MAX = 512
-"""An expression of this length is parsed in a few milliseconds."""
 ROW_COST_MAX, COST_MAX = 10_000_000, 1_000_000_000
 """The limits for one row and for all rows, in the units of `Meter`: about 0.1 s and 10 s."""
 _STEP_COST = 5000
@@ -104,26 +102,3 @@ class Filter(msgspec.Struct, frozen=True):
 
 EVERYTHING = Filter()
 """The filter for requests without an expression."""
-
-
-def compile_filter(expression: str, row: type[msgspec.Struct], *, lenient: bool = False) -> Filter:
-    """Returns a filter for rows of this type. Raises `FilterError`. Endpoints use `load_filter` instead.
-
-    With `lenient`, unknown selectors are reported only if there is a row, as in `/v1/agent/checks`.
-    """
-    if not expression:
-        return EVERYTHING
-    cached = _compile_short if len(expression) <= SHORT_CHARS_MAX else _compile_long
-    return cached(expression, row, lenient)
-
-
-def _compile(expression: str, row: type[msgspec.Struct], lenient: bool) -> Filter:
-    from proconsul.domain.filters.compiler import build_filter
-
-    try:
-        return build_filter(expression, row, lenient)
-    except FilterError as error:
-        raise FilterError(f"Failed to create boolean expression evaluator: {error}") from None
-
-
-_compile_short, _compile_long = lru_cache(128)(_compile), lru_cache(8)(_compile)

@@ -26,9 +26,9 @@ from proconsul.domain.definitions import (
     UnknownIdError,
     validate_status,
 )
-from proconsul.domain.golang.decode import decode_service_definition
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.golang.parse import GoDecodeError, parse_json
+from proconsul.domain.json_decode import decode_service_definition
 from proconsul.domain.json_view import json_view
 from proconsul.domain.later_fields import without_later_fields
 from proconsul.domain.registration import service_problem

@@ -18,8 +18,8 @@ from proconsul.domain.catalog import (
     RegisterRequest,
 )
 from proconsul.domain.gateways import IndexedGatewayServices
-from proconsul.domain.golang.decode import decode_json
 from proconsul.domain.golang.parse import GoDecodeError
+from proconsul.domain.json_decode import decode_json
 from proconsul.domain.json_view import json_view
 from proconsul.domain.options import (
     DatacentersRequest,

@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from proconsul.agent.mesh.connect import AuthorizeRequestError
 from proconsul.domain import connect as ca
 from proconsul.domain.base import GoStruct
-from proconsul.domain.golang.decode import decode_struct
 from proconsul.domain.golang.parse import GoDecodeError, parse_json
+from proconsul.domain.json_decode import decode_struct
 from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi

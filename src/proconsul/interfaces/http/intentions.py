@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from proconsul.domain import intention as ixn
 from proconsul.domain import mesh_requests as m
-from proconsul.domain.golang.decode import decode_struct
 from proconsul.domain.golang.parse import GoDecodeError, parse_json
+from proconsul.domain.json_decode import decode_struct
 from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi

@@ -9,8 +9,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from proconsul.domain.autopilot import ServerHealth
-from proconsul.domain.golang.decode import decode_json
 from proconsul.domain.golang.parse import GoDecodeError
+from proconsul.domain.json_decode import decode_json
 from proconsul.domain.json_view import json_view
 from proconsul.domain.operator import (
     AutopilotConfig,

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from proconsul.agent.cache_types import PREPARED_QUERY
 from proconsul.domain import prepared_query as q
 from proconsul.domain.errors import QUERY_NOT_FOUND
-from proconsul.domain.golang.decode import decode_struct
 from proconsul.domain.golang.parse import GoDecodeError, parse_json
+from proconsul.domain.json_decode import decode_struct
 from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest, QuerySource
 from proconsul.interfaces.http.api import HandlerResult, HttpApi, complete

@@ -12,8 +12,8 @@ from proconsul.domain.catalog import (
     SERF_CHECK_ID,
 )
 from proconsul.domain.fields import declared_fields
-from proconsul.domain.golang.decode import decode_struct
 from proconsul.domain.golang.parse import GoDecodeError, parse_json
+from proconsul.domain.json_decode import decode_struct
 from proconsul.domain.json_view import json_view
 from proconsul.domain.options import NodeSpecificRequest, ServiceSpecificRequest
 from proconsul.domain.session import (

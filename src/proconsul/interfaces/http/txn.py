@@ -14,8 +14,8 @@ from proconsul.domain.base import GoStruct, Uint64, raw_bytes
 from proconsul.domain.catalog import HealthCheck, Node, NodeService, Weights
 from proconsul.domain.errors import OutcomeUnknownError
 from proconsul.domain.fields import Tag, tagged
-from proconsul.domain.golang.decode import decode_struct
 from proconsul.domain.golang.parse import GoDecodeError, kind_of, parse_json
+from proconsul.domain.json_decode import decode_struct
 from proconsul.domain.json_view import json_view
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.txn import (

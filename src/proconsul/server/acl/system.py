@@ -15,7 +15,8 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from proconsul.acl.resolver import SHORT_RULES_CHARS, TokenResolver
-from proconsul.domain.acl.rules import RulesError, Syntax, parse_rules
+from proconsul.domain.acl.parsing import parse_rules
+from proconsul.domain.acl.rules import RulesError, Syntax
 from proconsul.domain.base import GoStruct
 from proconsul.domain.errors import ACL_DISABLED, DomainError
 from proconsul.domain.messages import MessageType

@@ -12,7 +12,8 @@ from proconsul.domain.acl import identities
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl.authorizers import authorizer
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
-from proconsul.domain.acl.rules import Syntax, parse_rules
+from proconsul.domain.acl.parsing import parse_rules
+from proconsul.domain.acl.rules import Syntax
 from proconsul.domain.acl.types import ID_SECRET, ACLPolicy, ACLRole, ACLToken
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller

@@ -20,7 +20,7 @@ from proconsul.agent.checks.docker import DockerHost, parse_host, run_in_contain
 from proconsul.agent.checks.network import ProbeError
 from proconsul.agent.checks.probes import CheckSpec, Probes
 from proconsul.agent.checks.scripts import run_script
-from proconsul.agent.services.local import LocalState
+from proconsul.agent.local_state import LocalState
 from proconsul.domain import catalog as c
 from proconsul.domain.errors import NoServersError
 from proconsul.rpc import methods

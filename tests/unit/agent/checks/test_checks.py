@@ -12,7 +12,7 @@ from proconsul.agent.checks import probes as check_probes
 from proconsul.agent.checks import runner as checks
 from proconsul.agent.checks.probes import CheckSpec, Probes
 from proconsul.agent.checks.runner import CheckRunner
-from proconsul.agent.services.local import LocalStateError
+from proconsul.agent.local_state import LocalStateError
 from proconsul.domain.catalog import CRITICAL, PASSING, WARNING
 from proconsul.net.http.client import ClientResponse
 from proconsul.runtime.scope import TaskScope

@@ -8,7 +8,7 @@ import pytest
 
 from proconsul.agent.checks.exposed import ExposedChecks
 from proconsul.agent.checks.probes import CheckSpec
-from proconsul.agent.services.local import LocalState
+from proconsul.agent.local_state import LocalState
 from proconsul.domain.catalog import (
     CONNECT_PROXY,
     ConnectProxyConfig,

@@ -15,7 +15,7 @@ from proconsul.agent.checks.probes import Probes
 from proconsul.config.load import load_config
 from proconsul.config.sockaddr import Interface
 from proconsul.domain.catalog import CRITICAL, PASSING, WARNING
-from proconsul.domain.golang.decode import decode_service_definition
+from proconsul.domain.json_decode import decode_service_definition
 
 Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 

@@ -8,8 +8,8 @@ import pytest
 from services_support import NODE, FakeCatalog, tokens
 from test_many_checks import TTL, _run, _service
 
-from proconsul.agent.services import capacity
-from proconsul.agent.services.local import LocalState
+from proconsul.agent import capacity
+from proconsul.agent.local_state import LocalState
 from proconsul.agent.services.registrations import Registrations
 from proconsul.agent.sync.catalog_writer import CatalogWriter
 from proconsul.agent.sync.changes import send_changes

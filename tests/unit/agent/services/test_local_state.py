@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from proconsul.agent.services.local import LocalState, LocalStateError
+from proconsul.agent.local_state import LocalState, LocalStateError
 from proconsul.domain import catalog as c
 
 

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from services_support import NODE, FakeCatalog, FakeClock, tokens
 
 from proconsul.agent.config import AgentSettings
-from proconsul.agent.services.local import LocalState
+from proconsul.agent.local_state import LocalState
 from proconsul.agent.services.registrations import Registrations
 from proconsul.agent.sync.catalog_writer import CatalogWriter
 from proconsul.agent.sync.changes import send_changes

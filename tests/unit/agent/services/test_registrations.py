@@ -12,8 +12,8 @@ import pytest
 from services_support import NODE, FakeCatalog, FakeClock, all_rights, tokens
 
 from proconsul.agent.config import AgentSettings
+from proconsul.agent.local_state import LocalState
 from proconsul.agent.services.configured import ConfiguredDefinitions
-from proconsul.agent.services.local import LocalState
 from proconsul.agent.services.persisted import NotKeptError
 from proconsul.agent.services.registrations import Registrations
 from proconsul.cluster.identity import Identity

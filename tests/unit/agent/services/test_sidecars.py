@@ -9,7 +9,7 @@ import pytest
 from proconsul.agent.services import sidecars
 from proconsul.domain.catalog import NodeService, ServiceConnect
 from proconsul.domain.definitions import DefinitionError, ServiceDefinition
-from proconsul.domain.golang.decode import decode_service_definition
+from proconsul.domain.json_decode import decode_service_definition
 
 PORTS = (21000, 21001)
 

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 from services_support import NODE, FakeCatalog, RefusedError, denied, tokens
 
-from proconsul.agent.services.local import LocalState
+from proconsul.agent.local_state import LocalState
 from proconsul.agent.sync import anti_entropy, changes, delivery
 from proconsul.agent.sync.anti_entropy import AntiEntropy, scale_factor
 from proconsul.domain import catalog as c

@@ -15,7 +15,7 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import authorizer
 from proconsul.domain.acl.legacy import ACL
-from proconsul.domain.acl.rules import parse_rules
+from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.requests import ACLBootstrapRequest
 from proconsul.domain.base import NIL, raw_bytes
-from proconsul.domain.golang.decode import decode_struct
 from proconsul.domain.golang.parse import GoDecodeError, kind_of, parse_json
+from proconsul.domain.json_decode import decode_struct
 from proconsul.util.errors import WireError
 from proconsul.util.goquote import go_quote
 from proconsul.wire.gotime import (

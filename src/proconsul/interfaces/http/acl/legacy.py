@@ -14,8 +14,8 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.errors import ACL_DISABLED, PERMISSION_DENIED, PermissionDeniedError
-from proconsul.domain.golang.decode import decode_json
 from proconsul.domain.golang.parse import GoDecodeError, kind_of, parse_json
+from proconsul.domain.json_decode import decode_json
 from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.acl.endpoints import call_acl

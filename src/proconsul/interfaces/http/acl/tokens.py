@@ -16,8 +16,8 @@ from proconsul.domain.acl.enforce import (
     answers,
 )
 from proconsul.domain.errors import DomainError
-from proconsul.domain.golang.decode import decode_struct
 from proconsul.domain.golang.parse import GoDecodeError, parse_json
+from proconsul.domain.json_decode import decode_struct
 from proconsul.domain.json_view import json_view
 from proconsul.interfaces.http.acl import bodies
 from proconsul.interfaces.http.acl.endpoints import (

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 import msgspec
 from msgspec import Struct
 
-from proconsul.agent.services.capacity import Capacity
+from proconsul.agent.capacity import Capacity
 from proconsul.domain.catalog import CRITICAL, HealthCheck, NodeService
 from proconsul.util.errors import ProconsulError
 
