@@ -22,7 +22,7 @@ from proconsul.state.table import POLICIES, ROLES, TOKENS, Row, Table
 from proconsul.state.tables import Tables
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import ROWS_PER_STEP, Steps, chosen, mapped
+from proconsul.util.steps import ROWS_PER_STEP, Steps, filter_rows, map_rows
 
 T = TypeVar("T")
 
@@ -80,7 +80,7 @@ class AclQueries:
                     result.value.append(row)
             if count % ROWS_PER_STEP == 0:
                 yield
-        return result._replace(value=(yield from mapped(result.value, self.refresher(table))))
+        return result._replace(value=(yield from map_rows(result.value, self.refresher(table))))
 
     def by_name(self, table: Table[Row], name: str) -> QueryResult[Row | None]:
         return self._result(table, self._fresh(table, table.named(self._tables(), go_lower(name))))
@@ -98,8 +98,8 @@ class AclQueries:
     ) -> Steps[QueryResult[list[Row]]]:
         """All rows that are `wanted`, by their keys: ids, names of methods, secrets of tokens."""
         result = self._result(table, list(table.rows(self._tables()).values()))
-        found = sorted((yield from chosen(result.value, wanted)), key=table.key)
-        return result._replace(value=(yield from mapped(found, self.refresher(table))))
+        found = sorted((yield from filter_rows(result.value, wanted)), key=table.key)
+        return result._replace(value=(yield from map_rows(found, self.refresher(table))))
 
     def _result(self, table: Table[Any], value: T) -> QueryResult[T]:
         names = (table.index, *_LINKED.get(table.index, ()))

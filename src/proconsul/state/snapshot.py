@@ -9,7 +9,7 @@ copied immediately.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from itertools import chain
+from itertools import accumulate, chain
 from operator import itemgetter
 
 from msgspec.structs import replace
@@ -133,7 +133,8 @@ def _node_request(node: Node) -> RegisterRequest:
 
 
 def _check_request(of_node: RegisterRequest, check: HealthCheck) -> RegisterRequest:
-    if check.service_id and len(encode(check.service_tags)) > _REPEATED_BYTES_MAX:
+    sizes = accumulate(len(tag) + 1 for tag in check.service_tags or ())
+    if check.service_id and any(size > _REPEATED_BYTES_MAX for size in sizes):
         check = replace(check, service_tags=None)
     if check.node != of_node.node:
         # The names differ in case, and Consul refuses a check unless they are equal.

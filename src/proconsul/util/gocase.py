@@ -7,6 +7,7 @@ and follows the Unicode version of the interpreter, so servers would disagree ab
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 
 _BEFORE_UNICODE_13 = re.compile(
     r"[^\u1c89\u2c2f\ua7c0\ua7c7-\ua7f5\U00010570-\U00010595\U00010d50-\U00010d65\U00016ea0-\U00016eb8]+"
@@ -20,6 +21,12 @@ def go_lower(name: str) -> str:
     """Returns the name in lower case. Each byte that is not UTF-8 becomes U+FFFD."""
     if name.isascii():
         return name.lower()
+    return _lower_unicode(name)
+
+
+@lru_cache(maxsize=8)
+def _lower_unicode(name: str) -> str:
+    """This is slow, and one command may repeat a long name for each of thousands of checks."""
     return _BEFORE_UNICODE_13.sub(lambda run: run[0].lower(), name.translate(_EXCEPTIONS))
 
 

@@ -18,8 +18,6 @@ Steps: TypeAlias = Generator[None, None, T]
 
 ROWS_PER_STEP = 64
 """For rows that cost a few microseconds each."""
-UNITS_PER_STEP = 4000
-"""The `Effort` of one step, a fraction of a millisecond."""
 
 
 def run_to_completion(steps: Steps[T]) -> T:
@@ -32,7 +30,7 @@ def run_to_completion(steps: Steps[T]) -> T:
             return result
 
 
-def chosen(rows: Iterable[T], wanted: Callable[[T], bool]) -> Steps[list[T]]:
+def filter_rows(rows: Iterable[T], wanted: Callable[[T], bool]) -> Steps[list[T]]:
     """Returns the rows that are `wanted`, in steps."""
     kept: list[T] = []
     left = iter(rows)
@@ -42,7 +40,7 @@ def chosen(rows: Iterable[T], wanted: Callable[[T], bool]) -> Steps[list[T]]:
     return kept
 
 
-def mapped(rows: Iterable[T], make: Callable[[T], R]) -> Steps[list[R]]:
+def map_rows(rows: Iterable[T], make: Callable[[T], R]) -> Steps[list[R]]:
     """Returns the result of `make` for each row, in steps."""
     made: list[R] = []
     left = iter(rows)

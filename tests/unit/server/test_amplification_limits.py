@@ -135,7 +135,7 @@ def test_large_queries_are_not_kept() -> None:
     reads, authorizer = QueryCache(server.store), AllowAll()
     for tags in (["a"], ["a"] * 5000, [LONG] * 20):
         request = o.ServiceSpecificRequest(service_tags=tags)
-        reads.reading("m", request, authorizer, server.store.catalog.nodes)
+        reads.get("m", request, authorizer, server.store.catalog.nodes)
     assert len(reads) == 1
 
 

@@ -15,7 +15,7 @@ from proconsul.interfaces.dns.instances import InstanceRecords, Shape, instances
 from proconsul.interfaces.dns.srv_entries import SrvEntries, entries_of
 from proconsul.runtime.scheduler import unlimited
 from proconsul.runtime.single_flight import SingleFlight
-from proconsul.util.steps import Steps, chosen
+from proconsul.util.steps import Steps, filter_rows
 from proconsul.wire import dns
 
 PREPARED_MAX, PREPARED_ROWS_MAX = 512, 100_000
@@ -83,7 +83,7 @@ class Preparation:
     ) -> Steps[Prepared]:
         if not healthy:
             is_healthy = partial(addresses.is_healthy, only_passing=self._only_passing)
-            rows = yield from chosen(rows, is_healthy)
+            rows = yield from filter_rows(rows, is_healthy)
         instances = yield from instances_of(shape, rows)
         plain = not ordered and shape.qtype != dns.SRV
         plain = plain and all(instance.alias is None for instance in instances)

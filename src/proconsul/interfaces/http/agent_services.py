@@ -43,7 +43,7 @@ from proconsul.interfaces.http.responses import JSON_HEAD
 from proconsul.net.http import Response
 from proconsul.rpc.filters import load_filter
 from proconsul.runtime.scheduler import run_steps
-from proconsul.util.steps import mapped
+from proconsul.util.steps import map_rows
 
 log = logging.getLogger("proconsul.http")
 T = TypeVar("T", bound=GoStruct)
@@ -240,7 +240,7 @@ async def health_by_name(api: HttpApi, req: ApiRequest) -> Response:
         raise HttpError(500, "Bad request: Missing service Name")
     named = await api.agent.access.services_named(api.token(req), req.rest)
     node_checks = await _node_checks(api, req)
-    instances = await run_steps(mapped(named, lambda found: _health(api, found, node_checks)))
+    instances = await run_steps(map_rows(named, lambda found: _health(api, found, node_checks)))
     code, status = 404, f"ServiceName {req.rest} Not Found"
     if instances:
         _, status, code = max(instances, key=attrgetter("code"))

@@ -10,7 +10,7 @@ from proconsul.domain import catalog as c
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.state.tables import NO_SERVICE
-from proconsul.util.steps import Steps, chosen
+from proconsul.util.steps import Steps, filter_rows
 
 
 def require(allowed: bool) -> None:
@@ -59,7 +59,7 @@ def allowed_instances(
     if authorizer.is_unrestricted():
         return rows
     return (
-        yield from chosen(
+        yield from filter_rows(
             rows,
             lambda row: (
                 authorizer.node_read(row.node.node)

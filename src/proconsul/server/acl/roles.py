@@ -22,7 +22,7 @@ from proconsul.server.acl.system import AclSystem
 from proconsul.server.reads import meta, read
 from proconsul.state.acl_queries import leads_to
 from proconsul.state.table import POLICIES, ROLES
-from proconsul.util.steps import mapped
+from proconsul.util.steps import map_rows
 
 
 class Roles:
@@ -78,7 +78,7 @@ class Roles:
         }
         found = rows_of_token(request.role_ids, rows)
         if found:
-            found = await run_steps(mapped(found, self._rows.refresher(ROLES)))
+            found = await run_steps(map_rows(found, self._rows.refresher(ROLES)))
         return r.ACLRoleBatchResponse(roles=found, **meta(self._context, 0))
 
     async def set(self, request: r.ACLRoleSetRequest, call: Call) -> t.ACLRole:

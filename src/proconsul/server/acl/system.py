@@ -27,7 +27,7 @@ from proconsul.server.acl.replication import AclReplication
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, scan
 from proconsul.state.watch import QueryResult
-from proconsul.util.steps import Steps, mapped
+from proconsul.util.steps import Steps, map_rows
 
 Request = TypeVar("Request", bound=GoStruct)
 T = TypeVar("T")
@@ -114,7 +114,7 @@ class AclSystem:
         def query() -> Steps[QueryResult[dict[str, Any]]]:
             index, found, watch = yield from rows()
             return QueryResult(
-                index, build(list(filter(None, (yield from mapped(found, shown))))), watch
+                index, build(list(filter(None, (yield from map_rows(found, shown))))), watch
             )
 
         return await scan(self.context, request, None, query, response)

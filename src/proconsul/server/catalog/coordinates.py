@@ -26,7 +26,7 @@ from proconsul.state.coordinates import is_valid
 from proconsul.state.watch import QueryResult
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps, chosen
+from proconsul.util.steps import Steps, filter_rows
 
 log = logging.getLogger("proconsul.coordinate")
 
@@ -45,7 +45,7 @@ class Coordinates:
         self._context, self._wan = context, wan
         self._pending: dict[tuple[str, str], co.NodeCoordinate] = {}
         self._discarded = 0
-        self._reads = QueryCache(context.store)
+        self._cache = QueryCache(context.store)
 
     async def update(self, request: co.CoordinateUpdateRequest, call: Call) -> Empty:
         if not is_valid(request.coord):
@@ -103,10 +103,10 @@ class Coordinates:
             index, rows, watch = self._context.store.coordinates.all(
                 readable=authorizer.node_read_any()
             )
-            rows = yield from chosen(rows, lambda row: authorizer.node_read(row.node))
+            rows = yield from filter_rows(rows, lambda row: authorizer.node_read(row.node))
             return QueryResult(index, {"coordinates": rows}, watch)
 
-        sharing = Sharing(self._reads, "ListNodes", authorizer)
+        sharing = Sharing(self._cache, "ListNodes", authorizer)
         return await scan(self._context, request, sharing, query, co.IndexedCoordinates)
 
     async def node(self, request: o.NodeSpecificRequest, call: Call) -> co.IndexedCoordinates:

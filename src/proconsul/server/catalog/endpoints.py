@@ -40,11 +40,7 @@ from proconsul.server.subsystem import Subsystem
 from proconsul.state.catalog.queries import CatalogQueries
 from proconsul.state.catalog.results import has_meta, tags_by_service
 from proconsul.state.watch import QueryResult
-from proconsul.util.steps import (
-    Steps,
-    chosen,
-    mapped,
-)
+from proconsul.util.steps import Steps, filter_rows, map_rows
 
 MESH_GATEWAYS_MAX = 512
 """The limit for one datacenter. Every server compares all of them after each change, and the leader sends
@@ -57,7 +53,7 @@ class Catalog:
     def __init__(self, context: ServerContext, datacenters: Callable[[], list[str]]) -> None:
         """`datacenters()` returns all known ones, the nearest first."""
         self._context, self._datacenters = context, datacenters
-        self._reads = QueryCache(context.store)
+        self._cache = QueryCache(context.store)
 
     async def register(self, request: c.RegisterRequest, call: Call) -> Empty:
         check_node(request.node, request.id)
@@ -95,12 +91,12 @@ class Catalog:
             index, rows, watch = self._context.store.catalog.nodes(
                 request.node_meta_filters, readable=authorizer.node_read_any()
             )
-            rows = yield from chosen(rows, lambda row: authorizer.node_read(row.node))
+            rows = yield from filter_rows(rows, lambda row: authorizer.node_read(row.node))
             rows = yield from wanted.select(rows)
             rows = near(self._context, request.source, rows, lambda row: row.node)
             return QueryResult(index, {"nodes": rows}, watch)
 
-        sharing = Sharing(self._reads, "ListNodes", authorizer)
+        sharing = Sharing(self._cache, "ListNodes", authorizer)
         return await scan(self._context, request, sharing, query, c.IndexedNodes)
 
     async def list_services(self, request: o.DCSpecificRequest, call: Call) -> c.IndexedServices:
@@ -113,10 +109,12 @@ class Catalog:
             index, found, watch = yield from self._context.store.catalog.services(
                 request.node_meta_filters, readable=authorizer.service_read_any()
             )
-            shown = yield from chosen(found.items(), lambda item: authorizer.service_read(item[0]))
+            shown = yield from filter_rows(
+                found.items(), lambda item: authorizer.service_read(item[0])
+            )
             return QueryResult(index, {"services": dict(shown)}, watch)
 
-        sharing = Sharing(self._reads, "ListServices", authorizer)
+        sharing = Sharing(self._cache, "ListServices", authorizer)
         return await scan(self._context, request, sharing, query, c.IndexedServices)
 
     def _chosen_services(
@@ -128,8 +126,8 @@ class Catalog:
         )
         dump = yield from allowed_instances(dump, authorizer)
         meta = request.node_meta_filters
-        dump = yield from chosen(dump, lambda row: has_meta(row.node.meta, meta))
-        rows = yield from mapped(dump, lambda row: service_node(row.node, row.service))
+        dump = yield from filter_rows(dump, lambda row: has_meta(row.node.meta, meta))
+        rows = yield from map_rows(dump, lambda row: service_node(row.node, row.service))
         rows = yield from wanted.select(rows)
         found = yield from tags_by_service((row.service_name, row.service_tags) for row in rows)
         return QueryResult(index, {"services": found}, watch)
@@ -141,10 +139,10 @@ class Catalog:
             index, found, watch = yield from self._context.store.catalog.services(
                 readable=authorizer.service_read_any()
             )
-            names = yield from chosen(found, authorizer.service_read)
+            names = yield from filter_rows(found, authorizer.service_read)
             return QueryResult(index, {"services": [c.ServiceName(name) for name in names]}, watch)
 
-        sharing = Sharing(self._reads, "ServiceList", authorizer)
+        sharing = Sharing(self._cache, "ServiceList", authorizer)
         return await scan(self._context, request, sharing, query, c.IndexedServiceList)
 
     async def service_nodes(
@@ -168,7 +166,7 @@ class Catalog:
                 readable=readable_services(authorizer),
             )
             if not authorizer.is_unrestricted():
-                rows = yield from chosen(
+                rows = yield from filter_rows(
                     rows,
                     lambda row: (
                         authorizer.node_read(row.node)
@@ -180,7 +178,7 @@ class Catalog:
             return QueryResult(index, {"service_nodes": rows}, watch)
 
         count_query(self._context, "consul.catalog.service.query", request.service_name)
-        sharing = Sharing(self._reads, "ServiceNodes", authorizer)
+        sharing = Sharing(self._cache, "ServiceNodes", authorizer)
         return await scan(self._context, request, sharing, query, c.IndexedServiceNodes)
 
     async def node_services(
@@ -197,13 +195,13 @@ class Catalog:
             )
             if found is None:
                 return QueryResult(index, {"node_services": None}, watch)
-            allowed = yield from chosen(
+            allowed = yield from filter_rows(
                 (found.services or {}).values(), lambda row: sees_service(authorizer, row.service)
             )
             services = yield from wanted.select_values({row.id: row for row in allowed})
             return QueryResult(index, {"node_services": replace(found, services=services)}, watch)
 
-        sharing = Sharing(self._reads, "NodeServices", authorizer)
+        sharing = Sharing(self._cache, "NodeServices", authorizer)
         return await scan(self._context, request, sharing, query, c.IndexedNodeServices)
 
     async def node_service_list(
@@ -221,13 +219,15 @@ class Catalog:
             if found is None:
                 return QueryResult(index, {"node_services": c.NodeServiceList()}, watch)
             services = (found.services or {}).values()
-            allowed = yield from chosen(services, lambda row: sees_service(authorizer, row.service))
+            allowed = yield from filter_rows(
+                services, lambda row: sees_service(authorizer, row.service)
+            )
             shown = yield from wanted.select(allowed)
             # null if the node has no services, an empty list if all of them are hidden or filtered out
             some = shown if services or request.filter else None
             return QueryResult(index, {"node_services": c.NodeServiceList(found.node, some)}, watch)
 
-        sharing = Sharing(self._reads, "NodeServiceList", authorizer)
+        sharing = Sharing(self._cache, "NodeServiceList", authorizer)
         return await scan(self._context, request, sharing, query, c.IndexedNodeServiceList)
 
     def endpoints(self) -> list[Endpoint]:

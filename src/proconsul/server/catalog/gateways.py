@@ -21,7 +21,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import QueryCache
 from proconsul.server.reads import RequestError, Sharing, scan
 from proconsul.state.watch import QueryResult
-from proconsul.util.steps import Steps, chosen, mapped
+from proconsul.util.steps import Steps, filter_rows, map_rows
 
 
 class Gateways:
@@ -29,7 +29,7 @@ class Gateways:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = QueryCache(context.store)
+        self._cache = QueryCache(context.store)
 
     async def services(
         self, request: o.ServiceSpecificRequest, call: Call
@@ -41,12 +41,12 @@ class Gateways:
 
         def query() -> Steps[QueryResult[dict[str, Any]]]:
             index, rows, watch = self._context.store.gateways.services_of(request.service_name)
-            shown = yield from chosen(rows, lambda row: _sees_names(authorizer, row))
+            shown = yield from filter_rows(rows, lambda row: _sees_names(authorizer, row))
             # Consul answers null only if ACLs are off and there are no services.
             is_null = not rows and authorizer.is_unrestricted()
             return QueryResult(index, {"services": None if is_null else shown}, watch)
 
-        sharing = Sharing(self._reads, "GatewayServices", authorizer)
+        sharing = Sharing(self._cache, "GatewayServices", authorizer)
         return await scan(self._context, request, sharing, query, IndexedGatewayServices)
 
     async def dump(self, request: o.ServiceSpecificRequest, call: Call) -> IndexedServiceDump:
@@ -59,7 +59,7 @@ class Gateways:
         return await scan(
             self._context,
             request,
-            Sharing(self._reads, "GatewayServiceDump", authorizer),
+            Sharing(self._cache, "GatewayServiceDump", authorizer),
             lambda: self._with_instances(request.service_name, authorizer),
             IndexedServiceDump,
         )
@@ -75,11 +75,11 @@ class Gateways:
             found = yield from store.catalog.check_service_nodes(service.service.name)
             index = max(index, found.index)
             watches.append(found.watch)
-            rows += yield from mapped(found.value, partial(_behind, service))
+            rows += yield from map_rows(found.value, partial(_behind, service))
             if not found.value:
                 rows.append(ServiceInfo(gateway_service=service))
             yield
-        rows = yield from chosen(rows, lambda row: _sees(authorizer, row))
+        rows = yield from filter_rows(rows, lambda row: _sees(authorizer, row))
         return QueryResult(index, {"dump": rows or None}, store.catalog.merged(watch, watches))
 
     def endpoints(self) -> list[Endpoint]:

@@ -23,7 +23,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import QueryCache
 from proconsul.server.reads import RequestError, Sharing, count_query, scan
 from proconsul.state.watch import QueryResult
-from proconsul.util.steps import Steps, chosen
+from proconsul.util.steps import Steps, filter_rows
 
 _NOWHERE = QuerySource()
 
@@ -33,7 +33,7 @@ class Health:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = QueryCache(context.store)
+        self._cache = QueryCache(context.store)
 
     async def _checks(
         self,
@@ -48,12 +48,12 @@ class Health:
 
         def shown() -> Steps[QueryResult[dict[str, Any]]]:
             index, rows, watch = query()
-            rows = yield from chosen(rows, lambda row: sees_check(authorizer, row))
+            rows = yield from filter_rows(rows, lambda row: sees_check(authorizer, row))
             rows = yield from wanted.select(rows)
             rows = near(self._context, source, rows, lambda row: row.node)
             return QueryResult(index, {"health_checks": rows}, watch)
 
-        sharing = Sharing(self._reads, method, authorizer)
+        sharing = Sharing(self._cache, method, authorizer)
         return await scan(self._context, request, sharing, shown, c.IndexedHealthChecks)
 
     async def checks_in_state(
@@ -118,14 +118,16 @@ class Health:
                     name, tags=tags, connect=request.connect, readable=readable_services(authorizer)
                 )
             if meta:
-                rows = yield from chosen(rows, lambda row: meta <= (row.node.meta or {}).items())
+                rows = yield from filter_rows(
+                    rows, lambda row: meta <= (row.node.meta or {}).items()
+                )
             rows = yield from allowed_instances(rows, authorizer)
             rows = yield from wanted.select(rows)
             rows = near(self._context, request.source, rows, lambda row: row.node.node)
             return QueryResult(index, {"nodes": rows}, watch)
 
         count_query(self._context, "consul.health.service.query", request.service_name)
-        sharing = Sharing(self._reads, "ServiceNodes", authorizer)
+        sharing = Sharing(self._cache, "ServiceNodes", authorizer)
         return await scan(self._context, request, sharing, query, c.IndexedCheckServiceNodes)
 
     def endpoints(self) -> list[Endpoint]:

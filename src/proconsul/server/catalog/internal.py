@@ -14,7 +14,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import QueryCache
 from proconsul.server.reads import Sharing, scan
 from proconsul.state.watch import QueryResult
-from proconsul.util.steps import Steps, chosen, mapped
+from proconsul.util.steps import Steps, filter_rows, map_rows
 
 
 class Internal:
@@ -22,7 +22,7 @@ class Internal:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = QueryCache(context.store)
+        self._cache = QueryCache(context.store)
 
     async def node_info(self, request: o.NodeSpecificRequest, call: Call) -> c.IndexedNodeDump:
         return await self._dump(request, request.node, call)
@@ -42,12 +42,12 @@ class Internal:
                 node, readable=authorizer.node_read_any()
             )
             if not authorizer.is_unrestricted():
-                rows = yield from chosen(rows, lambda row: authorizer.node_read(row.node))
-                rows = yield from mapped(rows, lambda row: visible_part(row, authorizer))
+                rows = yield from filter_rows(rows, lambda row: authorizer.node_read(row.node))
+                rows = yield from map_rows(rows, lambda row: visible_part(row, authorizer))
             rows = yield from wanted.select(rows)
             return QueryResult(index, {"dump": rows}, watch)
 
-        sharing = Sharing(self._reads, "NodeDump" if node is None else "NodeInfo", authorizer)
+        sharing = Sharing(self._cache, "NodeDump" if node is None else "NodeInfo", authorizer)
         return await scan(self._context, options, sharing, query, c.IndexedNodeDump)
 
     async def service_dump(self, request: o.ServiceDumpRequest, call: Call) -> c.ServiceDump:
@@ -67,7 +67,7 @@ class Internal:
             fields = {"nodes": rows} if since is None else self._changes(rows, since)
             return QueryResult(index, fields, watch)
 
-        sharing = Sharing(self._reads, "ServiceDump", authorizer)
+        sharing = Sharing(self._cache, "ServiceDump", authorizer)
         return await scan(self._context, request, sharing, query, c.ServiceDump)
 
     def _changes(self, rows: list[c.CheckServiceNode], since: int) -> dict[str, Any]:

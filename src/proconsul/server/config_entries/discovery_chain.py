@@ -28,7 +28,7 @@ class DiscoveryChain:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = QueryCache(context.store)
+        self._cache = QueryCache(context.store)
 
     async def get(self, request: DiscoveryChainRequest, call: Call) -> DiscoveryChainResponse:
         require(call.authorizer.service_read(request.name))
@@ -52,7 +52,7 @@ class DiscoveryChain:
             entries = ChainEntries.of(store.config_entries.find)
             return QueryResult(index, self._compiled(request, entries), watch)
 
-        sharing = Sharing(self._reads, "Get", call.authorizer)
+        sharing = Sharing(self._cache, "Get", call.authorizer)
         return await scan(self._context, request, sharing, query, DiscoveryChainResponse)
 
     def _compiled(self, request: DiscoveryChainRequest, entries: ChainEntries) -> dict[str, Any]:

@@ -46,7 +46,7 @@ from proconsul.server.query_cache import QueryCache
 from proconsul.server.reads import RequestError, Sharing, read, refuse, scan
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.watch import QueryResult
-from proconsul.util.steps import Steps, chosen
+from proconsul.util.steps import Steps, filter_rows
 
 R = TypeVar("R", ce.IndexedConfigEntries, ce.IndexedGenericConfigEntries)
 
@@ -56,7 +56,7 @@ class ConfigEntries:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = QueryCache(context.store)
+        self._cache = QueryCache(context.store)
         self._changing_chain = FairSemaphore(1)
 
     async def apply(self, request: ce.ConfigEntryRequest, call: Call) -> bool:
@@ -181,12 +181,12 @@ class ConfigEntries:
 
         def query() -> Steps[QueryResult[dict[str, Any]]]:
             index, found, watch = self._context.store.config_entries.all(kind)
-            readable = yield from chosen(
+            readable = yield from filter_rows(
                 found, lambda entry: entry.KIND not in hidden and entry.can_read(authorizer)
             )
             return QueryResult(index, shown(tuple(readable)), watch)
 
-        sharing = Sharing(self._reads, f"List {kind}", authorizer)
+        sharing = Sharing(self._cache, f"List {kind}", authorizer)
         return await scan(self._context, request, sharing, query, type_)
 
     async def resolve_service(

@@ -31,7 +31,7 @@ class FederationStates:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = QueryCache(context.store)
+        self._cache = QueryCache(context.store)
 
     async def apply(self, request: f.FederationStateRequest, call: Call) -> bool:
         if not call.authorizer.operator_write():
@@ -86,7 +86,7 @@ class FederationStates:
                     found[state.datacenter] = rows
             return QueryResult(index, {"datacenter_nodes": found}, watch)
 
-        sharing = Sharing(self._reads, "ListMeshGateways", authorizer)
+        sharing = Sharing(self._cache, "ListMeshGateways", authorizer)
         return await scan(
             self._context, request, sharing, query, c.DatacenterIndexedCheckServiceNodes
         )

@@ -31,7 +31,7 @@ from proconsul.server.reads import RequestError, Sharing, refuse, scan
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.watch import QueryResult
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import Steps, chosen
+from proconsul.util.steps import Steps, filter_rows
 
 NOT_FOUND = "Intention not found"
 MATCHES_MAX = 200_000
@@ -43,7 +43,7 @@ class Intentions:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._reads = QueryCache(context.store)
+        self._cache = QueryCache(context.store)
         self._changing_entry = FairSemaphore(1)
         """Two changes of one entry must not begin from the same version."""
 
@@ -149,7 +149,7 @@ class Intentions:
                 raise PermissionDeniedError
             return QueryResult(index, {"intentions": [intention]}, watch)
 
-        sharing = Sharing(self._reads, "Get", call.authorizer)
+        sharing = Sharing(self._cache, "Get", call.authorizer)
         return await scan(self._context, request, sharing, query, ixn.IndexedIntentions)
 
     async def list(self, request: o.DCSpecificRequest, call: Call) -> ixn.IndexedIntentions:
@@ -158,18 +158,20 @@ class Intentions:
 
         def query() -> Steps[QueryResult[dict[str, Any]]]:
             index, found, watch = yield from self._context.store.intentions.all()
-            shown = yield from chosen(
+            shown = yield from filter_rows(
                 found.all, lambda intention: ixn.can_read(intention, authorizer)
             )
             return QueryResult(index, {"intentions": (yield from wanted.select(shown))}, watch)
 
         def stored() -> Steps[QueryResult[dict[str, Any]]]:
             index, found, watch = self._context.store.intentions.stored()
-            rows = yield from chosen(found.rows, lambda row: ixn.can_read(row, authorizer))
-            entries = yield from chosen(found.entries, lambda entry: entry.can_read(authorizer))
+            rows = yield from filter_rows(found.rows, lambda row: ixn.can_read(row, authorizer))
+            entries = yield from filter_rows(
+                found.entries, lambda entry: entry.can_read(authorizer)
+            )
             return QueryResult(index, {"intentions": rows, "entries": entries}, watch)
 
-        sharing = Sharing(self._reads, "List", authorizer)
+        sharing = Sharing(self._cache, "List", authorizer)
         asked = stored if request.stored_intentions else query
         return await scan(self._context, request, sharing, asked, ixn.IndexedIntentions)
 
@@ -196,7 +198,7 @@ class Intentions:
                 yield
             return QueryResult(index, {"matches": matches}, watch)
 
-        sharing = Sharing(self._reads, "Match", call.authorizer)
+        sharing = Sharing(self._cache, "Match", call.authorizer)
         return await scan(self._context, request, sharing, query, ixn.IndexedIntentionMatches)
 
     async def check(

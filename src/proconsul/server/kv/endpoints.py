@@ -22,7 +22,7 @@ from proconsul.server.query_cache import QueryCache
 from proconsul.server.reads import RequestError, Sharing, read, scan
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.watch import QueryResult
-from proconsul.util.steps import Steps, chosen
+from proconsul.util.steps import Steps, filter_rows
 
 log = logging.getLogger("proconsul.server.kvs")
 
@@ -32,7 +32,7 @@ class Kvs:
 
     def __init__(self, context: ServerContext, lock_delays: LockDelays) -> None:
         self._context, self._lock_delays = context, lock_delays
-        self._reads = QueryCache(context.store)
+        self._cache = QueryCache(context.store)
 
     async def apply(self, request: kv.KVSRequest, call: Call) -> bool:
         key = request.dir_ent.key
@@ -75,10 +75,10 @@ class Kvs:
             scopes = authorizer.key_scopes(request.key)
             index, rows, watch = yield from self._context.store.kv.entries(request.key, scopes)
             if not authorizer.is_unrestricted():
-                rows = yield from chosen(rows, lambda row: authorizer.key_read(row.key))
+                rows = yield from filter_rows(rows, lambda row: authorizer.key_read(row.key))
             return QueryResult(index, {"entries": rows or None}, watch)
 
-        sharing = Sharing(self._reads, "List", authorizer)
+        sharing = Sharing(self._cache, "List", authorizer)
         return await scan(self._context, request, sharing, query, kv.IndexedDirEntries)
 
     async def list_keys(self, request: kv.KeyListRequest, call: Call) -> kv.IndexedKeyList:
@@ -94,7 +94,7 @@ class Kvs:
             )
             return QueryResult(index, {"keys": keys or None}, watch)
 
-        sharing = Sharing(self._reads, "ListKeys", authorizer)
+        sharing = Sharing(self._cache, "ListKeys", authorizer)
         return await scan(self._context, request, sharing, query, kv.IndexedKeyList)
 
     def _require_list(self, authorizer: Authorizer, prefix: str) -> None:

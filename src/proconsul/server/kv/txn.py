@@ -42,7 +42,7 @@ from proconsul.server.kv.txn_permissions import GET, TxnPermissions
 from proconsul.server.reads import RequestError, meta, refuse
 from proconsul.state.txn import Outcome, Results, Tree
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import Steps, chosen, mapped
+from proconsul.util.steps import Steps, filter_rows, map_rows
 
 TREES_KEYS_MAX = 200_000
 """The most keys that several `get-tree` operations of a transaction may return. One alone has no limit."""
@@ -211,11 +211,11 @@ def _allowed(results: Results, authorizer: Authorizer, done: str = "") -> Steps[
     shown: list[TxnResult] = []
     for result in results:
         found = (
-            (yield from mapped(result.rows.values(), lambda row: TxnResult(kv=row)))
+            (yield from map_rows(result.rows.values(), lambda row: TxnResult(kv=row)))
             if isinstance(result, Tree)
             else [result]
         )
-        shown += yield from chosen(found, lambda row: _shown(row, authorizer))
+        shown += yield from filter_rows(found, lambda row: _shown(row, authorizer))
     if len(results) > 1 and _repeated_bytes(shown) > REPEATED_BYTES_MAX:
         raise RequestError(
             f"the transaction {done}reads more than {REPEATED_BYTES_MAX} bytes of values twice: "

@@ -73,7 +73,7 @@ class TxnPermissions:
         catalog = self._store.catalog
         row = catalog.node_by_id(wanted.id) if wanted.id else catalog.node(wanted.node)
         seen = row.value is not None and self._authorizer.node_read(row.value.node)
-        return self._reads(
+        return self._cache(
             by_id if wanted.id else name, wanted.node, state.missing_node(wanted.node), seen=seen
         )
 
@@ -85,7 +85,7 @@ class TxnPermissions:
             return True
         stored = self._store.catalog.instance(op.node, op.service.id)
         seen = stored is not None and self._authorizer.service_read(stored.service)
-        return self._reads(row, op.node, state.missing_service(op.node, op.service.id), seen=seen)
+        return self._cache(row, op.node, state.missing_service(op.node, op.service.id), seen=seen)
 
     def _check(self, op: TxnCheckOp) -> bool:
         check, authorizer = op.check, self._authorizer
@@ -97,7 +97,7 @@ class TxnPermissions:
                 if stored.service_name
                 else authorizer.node_read(stored.node)
             )
-            return self._reads(row, check.node, state.missing_check(check), seen=seen)
+            return self._cache(row, check.node, state.missing_check(check), seen=seen)
         self._writer.require_check_id(check.node, check.check_id, check.service_id)
         if not check.service_id:
             require(self._writer.may_write_node(check.node))
@@ -108,7 +108,7 @@ class TxnPermissions:
         self._written.add(row)
         return True
 
-    def _reads(self, row: tuple[str, ...], node: str, missing: str, *, seen: bool) -> bool:
+    def _cache(self, row: tuple[str, ...], node: str, missing: str, *, seen: bool) -> bool:
         if seen or row in self._written:
             return True
         if self._authorizer.node_read(node):

@@ -29,7 +29,7 @@ from proconsul.server.subsystem import Subsystem
 from proconsul.state.keys import uuid_key
 from proconsul.state.prepared_queries import QueryError
 from proconsul.state.watch import QueryResult
-from proconsul.util.steps import Steps, mapped
+from proconsul.util.steps import Steps, map_rows
 
 log = logging.getLogger("proconsul.prepared_query")
 
@@ -39,7 +39,7 @@ class PreparedQueries:
 
     def __init__(self, context: ServerContext, execution: Execution) -> None:
         self._context, self._execution = context, execution
-        self._reads = QueryCache(context.store)
+        self._cache = QueryCache(context.store)
         self._limited = FairSemaphore(1)
         """Held while a query that counts towards the limits is stored, so that the next check includes it."""
 
@@ -146,10 +146,10 @@ class PreparedQueries:
     async def every(self, request: DCSpecificRequest, call: Call) -> q.IndexedPreparedQueries:
         def query() -> Steps[QueryResult[dict[str, Any]]]:
             index, found, watch = self._context.store.queries.all()
-            shown = yield from mapped(found, lambda row: _visible(call.authorizer, row))
+            shown = yield from map_rows(found, lambda row: _visible(call.authorizer, row))
             return QueryResult(index, {"queries": list(filter(None, shown)) or None}, watch)
 
-        sharing = Sharing(self._reads, "List", call.authorizer)
+        sharing = Sharing(self._cache, "List", call.authorizer)
         return await scan(self._context, request, sharing, query, q.IndexedPreparedQueries)
 
     async def explain(

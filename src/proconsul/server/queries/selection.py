@@ -10,10 +10,7 @@ from proconsul.domain.prepared_query import PreparedQuery, ServiceQuery
 from proconsul.state.catalog.results import has_meta
 from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import (
-    Steps,
-    chosen,
-)
+from proconsul.util.steps import Steps, filter_rows
 
 FIRST_WITHIN = 10
 """The requested node is put first only if it is among so many."""
@@ -30,7 +27,7 @@ def selected(
     if not found.value:
         return []
     selector = Selector(wanted)
-    rows = yield from chosen(found.value, selector.selects)
+    rows = yield from filter_rows(found.value, selector.selects)
     if (wanted.connect or connect) and any(map(is_terminating, rows)):
         behind = yield from store.catalog.check_service_nodes(wanted.service)
         return selector.without_failing_gateways(rows, behind.value or [])

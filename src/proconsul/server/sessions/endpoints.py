@@ -23,7 +23,7 @@ from proconsul.server.subsystem import Subsystem
 from proconsul.state.watch import QueryResult
 from proconsul.util.goduration import format_duration_ns, parse_duration_ns
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import Steps, chosen
+from proconsul.util.steps import Steps, filter_rows
 
 TTL_NS_MAX = 24 * 3600 * 1_000_000_000
 
@@ -34,7 +34,7 @@ class Sessions:
     def __init__(self, context: ServerContext, timers: SessionTimers) -> None:
         self._context, self._timers = context, timers
         self._ttl_ns_min = int(context.config.session_ttl_min_s * 1e9)
-        self._reads = QueryCache(context.store)
+        self._cache = QueryCache(context.store)
 
     async def apply(self, request: s.SessionRequest, call: Call) -> str:
         session = request.session
@@ -116,10 +116,10 @@ class Sessions:
 
         def query() -> Steps[QueryResult[dict[str, Any]]]:
             index, found, watch = rows()
-            shown = yield from chosen(found, lambda row: authorizer.session_read(row.node))
+            shown = yield from filter_rows(found, lambda row: authorizer.session_read(row.node))
             return QueryResult(index, {"sessions": shown or None}, watch)
 
-        sharing = Sharing(self._reads, method, authorizer)
+        sharing = Sharing(self._cache, method, authorizer)
         return await scan(self._context, request, sharing, query, s.IndexedSessions)
 
     async def renew(self, request: s.SessionSpecificRequest, call: Call) -> s.IndexedSessions:

@@ -42,11 +42,7 @@ from proconsul.state.tables import (
 )
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import (
-    Steps,
-    chosen,
-    run_to_completion,
-)
+from proconsul.util.steps import Steps, filter_rows, run_to_completion
 
 _UUID_PREFIX_LENGTH_MIN = 2
 _MERGED_WATCHES_MAX = 64
@@ -237,7 +233,7 @@ class CatalogQueries:
             index, watch = self._lookup.index_and_watch(name, names, connect, checks=False)
         rows = yield from by_node(t, groups, make)
         if tags:
-            rows = yield from chosen(rows, lambda row: has_tags(row.service_tags, tags))
+            rows = yield from filter_rows(rows, lambda row: has_tags(row.service_tags, tags))
         return QueryResult(index, rows, watch)
 
     def check_service_nodes(
@@ -260,7 +256,7 @@ class CatalogQueries:
         index, watch = self._lookup.index_and_watch(name, names, connect, checks=True)
         rows = yield from by_node(t, groups, instances_of)
         if tags:
-            rows = yield from chosen(rows, lambda row: has_tags(row.service.tags, tags))
+            rows = yield from filter_rows(rows, lambda row: has_tags(row.service.tags, tags))
         return QueryResult(index, rows, watch)
 
     def service_dump(

@@ -19,11 +19,7 @@ from proconsul.domain.catalog import (
 )
 from proconsul.state.tables import InstanceKey, NodeRows, Tables
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import (
-    ROWS_PER_STEP,
-    Steps,
-    mapped,
-)
+from proconsul.util.steps import ROWS_PER_STEP, Steps, map_rows
 
 T = TypeVar("T")
 
@@ -64,7 +60,7 @@ def tags_by_service(
             for start in range(0, len(union), TAGS_SORTED_MAX):
                 runs.append(sorted(union[start : start + TAGS_SORTED_MAX]))
                 yield
-            found[name] = yield from mapped(heapq.merge(*runs), str)
+            found[name] = yield from map_rows(heapq.merge(*runs), str)
         yield
     return found
 
