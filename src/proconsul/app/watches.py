@@ -203,13 +203,13 @@ def _convert_long(watch: Watch | None, chunks: Sequence[bytes]) -> tuple[bytes, 
 
 async def _news(progress: Progress, response: Response) -> bytes | None:
     """Returns the JSON for the handler, or None if nothing has changed."""
-    watch, portions, index = progress.watch, response.chunks, _index(response)
+    watch, chunks, index = progress.watch, response.chunks, _index(response)
     # Handlers get the answer about services as it is, unless `-dev` has indented it.
-    is_final = watch.type == "services" and portions and not portions[0].startswith(b"{\n")
-    if is_final or (portions and watch.type in LIST_TYPES):
-        converted, digest = await compute(_convert_long, None if is_final else watch, portions)
+    is_final = watch.type == "services" and chunks and not chunks[0].startswith(b"{\n")
+    if is_final or (chunks and watch.type in LIST_TYPES):
+        converted, digest = await compute(_convert_long, None if is_final else watch, chunks)
         return converted if progress.is_news(digest, index) else None
-    body = b"".join(portions) or response.body
+    body = b"".join(chunks) or response.body
     answer = msgspec.json.decode(body or b"null") if response.status == 200 else None
     is_news, told = progress.news(answer, index)
     return to_json(told) + b"\n" if is_news else None

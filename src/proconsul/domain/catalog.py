@@ -472,3 +472,11 @@ class DatacenterIndexedCheckServiceNodes(QueryMeta, frozen=True, gc=False):
 
 class IndexedNodeDump(QueryMeta, frozen=True, gc=False):
     dump: list[NodeInfo] | None = None
+
+
+def has_many_checks(row: object) -> bool:
+    """Returns True if the checks in a row of a response must be encoded in batches.
+
+    Each check repeats the tags of its service, so a registration of a megabyte can yield a row of a gigabyte.
+    """
+    return len(getattr(row, "checks", None) or ()) > 16

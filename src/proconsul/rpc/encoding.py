@@ -1,15 +1,17 @@
-"""Encodes RPC responses. Lists and maps at their top level are encoded in batches, each row in one call."""
+"""Encodes RPC responses. Lists and maps at their top level are encoded in batches."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from functools import cache, partial
+from itertools import groupby
 from typing import Any
 
 from msgspec import UNSET, Struct
 from msgspec.structs import astuple
 
 from proconsul.domain.base import SelfMarshalled, encode
+from proconsul.domain.catalog import has_many_checks
 from proconsul.runtime.encoder import Encoder, encode_batches
 from proconsul.runtime.single_flight import SingleFlight
 
@@ -30,11 +32,7 @@ async def encode_response(encoder: Encoder, response: object) -> list[bytes]:
         or not any(map(_has_rows, astuple(response)))
     ):
         return [encode(response)]
-    fields = [
-        (label, value)
-        for name, label in _labels(type(response))
-        if (value := getattr(response, name)) is not UNSET
-    ]
+    fields = _fields(response)
     chunks = [_header(len(fields), is_map=True)]
     for label, value in fields:
         if not _has_rows(value):
@@ -53,11 +51,28 @@ async def encode_response(encoder: Encoder, response: object) -> list[bytes]:
 def encode_rows(rows: Collection[Any]) -> Iterator[bytes]:
     """Yields the msgpack of a list or map, one batch at a time."""
     yield _header(len(rows), is_map=isinstance(rows, dict))
-    yield from encode_batches(rows, lambda batch: encode(batch)[len(_header(len(batch))) :])
+    for are_large, run in (
+        [(False, rows)] if isinstance(rows, dict) else groupby(rows, has_many_checks)
+    ):
+        if not are_large:
+            yield from encode_batches(run, lambda batch: encode(batch)[len(_header(len(batch))) :])
+            continue
+        for fields in map(_fields, run):
+            yield _header(len(fields), is_map=True)
+            for label, value in fields:
+                yield label
+                yield from encode_rows(value) if _has_rows(value) else [encode(value)]
 
 
 def _has_rows(value: object) -> bool:
-    return isinstance(value, (list, dict, tuple)) and len(value) > 1
+    return isinstance(value, (list, dict, tuple)) and (
+        len(value) > 1 or any(map(has_many_checks, value))
+    )
+
+
+def _fields(struct: Struct) -> list[tuple[bytes, Any]]:
+    fields = ((label, getattr(struct, name)) for name, label in _labels(type(struct)))
+    return [(label, value) for label, value in fields if value is not UNSET]
 
 
 @cache

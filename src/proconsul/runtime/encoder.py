@@ -31,7 +31,7 @@ BATCH_ROWS_MAX = 32
 CHUNK_BYTES = 32 * 1024
 """The intended size of a batch."""
 SHORT_ROWS, SHORT_BYTES = 64, 256 * 1024
-"""A body within both limits is encoded synchronously, and so is a single row."""
+"""A body within both limits is encoded synchronously. Its largest batch does not count."""
 ENCODING_BYTES_MAX = 64 << 20
 """The budget for partly encoded bodies. One body may use a quarter of it."""
 SLOTS, SLOTS_OF_CLIENT = 4, 2
@@ -82,7 +82,7 @@ class Encoder:
         if (entry := self._entries.get(key)) and (entry.value is value or entry.value == value):
             self._entries.move_to_end(key)
             return entry.body
-        if rows <= SHORT_ROWS and (body := _join_short(encode(), rows)) is not None:
+        if rows <= SHORT_ROWS and (body := _join_short(encode())) is not None:
             self._store(key, _Entry(value, body), len(body))
             return body
         flight = SingleFlight(partial(self._begin, key, value, rows, encode))
@@ -135,13 +135,13 @@ class Encoder:
         self._cached.release(key)
 
 
-def _join_short(parts: Iterator[bytes], rows: int) -> bytes | None:
+def _join_short(parts: Iterator[bytes]) -> bytes | None:
     """Returns the whole body, or None as soon as it has turned out to be long."""
     body, size = [], 0
     for part in parts:
         body.append(part)
         size += len(part)
-        if size > SHORT_BYTES and rows > 1:
+        if size > SHORT_BYTES and size - max(map(len, body)) > SHORT_BYTES:
             return None
     return b"".join(body)
 

@@ -99,3 +99,10 @@ def test_responses_with_the_same_rows_share_their_chunks() -> None:
         assert [b"".join(first), b"".join(second)] == [*map(encode, responses)]
 
     asyncio.run(run())
+
+
+def test_tags_that_many_checks_repeat_are_not_encoded_in_one_call() -> None:
+    checks = [c.HealthCheck(service_tags=["x" * 60_000])] * 30
+    response = c.IndexedCheckServiceNodes(nodes=[c.CheckServiceNode(checks=checks)])
+    assert max(map(len, parts_of(response))) < 100_000
+    assert encoded(response) == encode(response)

@@ -111,6 +111,6 @@ async def _serve_profiles(address: Address) -> None:
     async def answer(request: Request) -> Response:
         path, _, query = request.target.decode("latin-1").partition("?")
         name, options = path.removeprefix("/debug/pprof").strip("/"), dict(parse_qsl(query))
-        return await profiler.answer(name, lambda key: options.get(key, ""))
+        return await profiler.serve(name, lambda key: options.get(key, ""))
 
     await HttpServer(answer).listen_tcp(address[0] or ANY_ADDRESS, address[1])

@@ -28,19 +28,6 @@ def to_json(value: object) -> bytes:
         data = _encoder.encode(value)
     except UnicodeEncodeError:
         data = _encoder.encode(_replace_invalid(value))
-    return escaped(data)
-
-
-def encoded(value: object) -> bytes:
-    """Returns the JSON before `escaped` is applied."""
-    try:
-        return _encoder.encode(value)
-    except UnicodeEncodeError:
-        return _encoder.encode(_replace_invalid(value))
-
-
-def escaped(data: bytes) -> bytes:
-    """Returns JSON with escapes for characters that Go's encoder escapes in text."""
     for plain, escape in _ESCAPES:
         if plain[0] in data:  # searching for a single byte is several times faster
             data = data.replace(plain, escape)

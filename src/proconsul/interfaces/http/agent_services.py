@@ -15,7 +15,6 @@ from proconsul.domain.catalog import (
     CRITICAL,
     PASSING,
     WARNING,
-    CheckServiceNode,
     HealthCheck,
     NodeService,
 )
@@ -37,7 +36,7 @@ from proconsul.interfaces.http.agent import set_maintenance
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.catalog import decode_body
 from proconsul.interfaces.http.errors import HttpError, bad_request, undecodable
-from proconsul.interfaces.http.json_body import Rows
+from proconsul.interfaces.http.json_body import Rows, lists_as_rows
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.responses import JSON_HEAD
 from proconsul.net.http import Response
@@ -231,7 +230,7 @@ async def health_by_id(api: HttpApi, req: ApiRequest) -> Response:
     code, status = health.code, health.status
     if _wants_text(req):
         return _status_text(code, status)
-    return api.json(req, _health_view(health), _reason_head(status), code)
+    return api.json(req, lists_as_rows(_health_view(health)), _reason_head(status), code)
 
 
 async def health_by_name(api: HttpApi, req: ApiRequest) -> Response:
@@ -243,7 +242,7 @@ async def health_by_name(api: HttpApi, req: ApiRequest) -> Response:
     instances = await run_steps(map_rows(named, lambda found: _health(api, found, node_checks)))
     code, status = 404, f"ServiceName {req.rest} Not Found"
     if instances:
-        _, status, code = max(instances, key=attrgetter("code"))
+        *_, status, code = max(instances, key=attrgetter("code"))
     if _wants_text(req):
         return _status_text(code, status)
     return api.json(req, Rows(instances, _health_view), _reason_head(status), code)
@@ -260,7 +259,8 @@ async def _node_checks(api: HttpApi, req: ApiRequest) -> list[HealthCheck]:
 class _Health(NamedTuple):
     """An instance with its checks, its state, and the status code for that state."""
 
-    instance: CheckServiceNode
+    service: NodeService
+    checks: list[HealthCheck]
     status: str
     code: int
 
@@ -269,14 +269,14 @@ def _health(api: HttpApi, found: NodeService, node_checks: list[HealthCheck]) ->
     checks = sorted(node_checks + api.agent.local.checks_of(found.id), key=attrgetter("check_id"))
     status = aggregated_status([(check.check_id, check.status) for check in checks])
     code = {WARNING: 429, PASSING: 200}.get(status, 503)
-    return _Health(CheckServiceNode(service=found, checks=checks), status, code)
+    return _Health(found, checks, status, code)
 
 
 def _health_view(health: _Health) -> dict[str, object]:
     return {
         "AggregatedStatus": health.status,
-        "Service": views.agent_service(health.instance.service),
-        "Checks": [views.agent_health_check(check) for check in health.instance.checks or ()],
+        "Service": views.agent_service(health.service),
+        "Checks": [views.agent_health_check(check) for check in health.checks],
     }
 
 

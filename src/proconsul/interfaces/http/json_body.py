@@ -7,10 +7,12 @@ those of `to_json` for the converted document.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
+from itertools import groupby
 from typing import Any
 
 import msgspec
 
+from proconsul.domain.catalog import has_many_checks
 from proconsul.domain.golang.json import to_json
 from proconsul.runtime.encoder import encode_batches
 
@@ -52,26 +54,37 @@ def count_rows(document: Any) -> int:
 
 def encode_json(document: Any, *, pretty: bool = False) -> Iterator[bytes]:
     """Yields the JSON, one batch of rows at a time. `pretty` indents it, and ends it with a newline."""
-    newline, inner, colon = (b"\n", b"\n" + _INDENT, b": ") if pretty else (b"", b"", b":")
-    if isinstance(document, dict) and is_lazy(document):
-        separator = b"{"
-        for name, value in document.items():
-            yield separator + inner + to_json(name) + colon
-            yield from _encode_field(value, inner)
+    yield from _encode(document, b"\n" if pretty else b"")
+    if pretty:
+        yield b"\n"
+
+
+def lists_as_rows(fields: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns a document in which all lists among `fields` are encoded in batches."""
+    return {
+        name: Rows(value) if isinstance(value, list) else value for name, value in fields.items()
+    }
+
+
+def _encode(value: Any, newline: bytes) -> Iterator[bytes]:
+    """`newline` is a line break with the present indentation, or empty for compact JSON."""
+    if isinstance(value, Rows):
+        yield from _encode_rows(value.content, value.view, newline)
+    elif isinstance(value, dict) and is_lazy(value):
+        separator, inner = b"{", newline and newline + _INDENT
+        for name, field in value.items():
+            yield separator + inner + to_json(name) + (b": " if newline else b":")
+            yield from _encode(field, inner)
             separator = b","
         yield newline + b"}"
     else:
-        yield from _encode_field(document, newline)
-    if pretty:
-        yield newline
-
-
-def _encode_field(value: Any, newline: bytes) -> Iterator[bytes]:
-    """`newline` is a line break with the present indentation, or empty for compact JSON."""
-    if not isinstance(value, Rows):
         yield _format(value.view(value.content) if isinstance(value, Row) else value, newline)
-        return
-    view, is_map = value.view, isinstance(value.content, Mapping)
+
+
+def _encode_rows(
+    rows: Collection[Any], view: Callable[[Any], Any] | None, newline: bytes
+) -> Iterator[bytes]:
+    is_map, inner = isinstance(rows, Mapping), newline and newline + _INDENT
 
     def encode(batch: Any) -> bytes:
         if view is not None:
@@ -81,10 +94,17 @@ def _encode_field(value: Any, newline: bytes) -> Iterator[bytes]:
         return _format(batch, newline)[1 : -1 - len(newline)]  # without its brackets
 
     separator, end = (b"{", b"}") if is_map else (b"[", b"]")
-    for data in encode_batches(value.content, encode):
-        yield separator + data
-        separator = b","
-    yield newline + end if value.content else separator + end
+    for are_large, run in [(False, rows)] if is_map else groupby(rows, has_many_checks):
+        if are_large and view is not None:
+            for row in run:
+                yield separator + inner
+                yield from _encode(lists_as_rows(view(row)), inner)
+                separator = b","
+        else:
+            for data in encode_batches(run, encode):
+                yield separator + data
+                separator = b","
+    yield newline + end if rows else separator + end
 
 
 def _format(value: Any, newline: bytes) -> bytes:

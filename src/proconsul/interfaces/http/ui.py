@@ -29,7 +29,7 @@ from proconsul.domain.options import (
 )
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request
-from proconsul.interfaces.http.json_body import Rows
+from proconsul.interfaces.http.json_body import Rows, lists_as_rows
 from proconsul.interfaces.http.options import query_options, wait_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
@@ -61,7 +61,7 @@ async def node(api: HttpApi, req: ApiRequest) -> Response:
     out = await _query(api, methods.INTERNAL_NODE_INFO, request)
     if not out.dump:
         return Response(404)
-    return api.json(req, _node(out.dump[0]), api.meta(out))
+    return api.json(req, lists_as_rows(_node(out.dump[0])), api.meta(out))
 
 
 def _node(row: NodeInfo) -> dict[str, Any]:

@@ -7,7 +7,7 @@ import json
 import urllib.parse
 from collections import defaultdict
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 from busiest_turn import Lines
@@ -46,8 +46,9 @@ def lines_of(method: str, target: str, body: Any = None, **headers: str) -> int:
 
 def survives(method: str, target: str, body: Any) -> bool:
     """Returns True if the request ends without an unexpected exception."""
-    agent = FakeAgent()
+    agent: Any = FakeAgent()
     agent.answers = defaultdict(PermissionDeniedError)
+    agent.connect = Mock(authorize=Mock(side_effect=PermissionDeniedError))
     with patch("proconsul.interfaces.http.api.log") as log:
         asyncio.run(ask(make(agent, acls_enabled=True)[0], method, target, json.dumps(body)))
     return not log.exception.called

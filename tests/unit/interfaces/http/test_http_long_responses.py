@@ -170,7 +170,7 @@ def test_chunks_joined_are_what_one_buffer_would_be(
 
     long, short = asyncio.run(run())
     assert long.status == 200
-    assert long.chunks or path.endswith("ui/node/n1")
+    assert long.chunks
     assert whole(long) == whole(short)
     assert long.head == short.head
 
@@ -308,3 +308,37 @@ def test_long_queries_are_not_kept_with_their_responses() -> None:
     for _ in range(2):
         asyncio.run(ask(api, "GET", "/v1/catalog/nodes?unknown=" + "x" * 60_000))
     assert len(repr(list(api._encoder._entries))) < 200
+
+
+@pytest.mark.parametrize("query", ["", "?pretty"])
+@pytest.mark.parametrize(
+    "path",
+    [
+        "health/service/web",
+        "internal/ui/nodes",
+        "internal/ui/node/n1",
+        "agent/health/service/id/web",
+        "agent/health/service/name/web",
+    ],
+)
+def test_tags_that_many_checks_repeat_are_not_encoded_in_one_call(
+    path: str, query: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    found, tags = FakeAgent(), ["x" * 60_000]
+    checks = [
+        c.HealthCheck(check_id=str(n), service_id="web", service_tags=tags) for n in range(30)
+    ]
+    instance, dump = web_instance(tags), c.IndexedNodeDump(dump=[c.NodeInfo(checks=checks)])
+    found.local.add_service(instance.service)
+    found.local.add_checks(checks, "", now=0)
+    found.answers = {
+        methods.HEALTH_SERVICE_NODES: c.IndexedCheckServiceNodes(
+            nodes=[instance, replace(instance, checks=checks)] * 2
+        ),
+        methods.INTERNAL_NODE_DUMP: dump,
+        methods.INTERNAL_NODE_INFO: dump,
+    }
+    response = asyncio.run(ask(make(found)[0], "GET", f"/v1/{path}{query}"))
+    assert max(map(len, response.chunks)) < 250_000
+    monkeypatch.setattr("proconsul.interfaces.http.json_body.has_many_checks", lambda _: False)
+    assert whole(response) == whole(asyncio.run(ask(make(found)[0], "GET", f"/v1/{path}{query}")))

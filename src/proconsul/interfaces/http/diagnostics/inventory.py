@@ -23,7 +23,7 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import bad_request
-from proconsul.interfaces.http.json_body import Rows
+from proconsul.interfaces.http.json_body import lists_as_rows
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.runtime.scheduler import budget_s
@@ -94,5 +94,4 @@ async def _inventory(
 def _respond(api: HttpApi, req: ApiRequest, report: Struct) -> Response:
     """Returns a report as JSON. Its lists may be long."""
     fields = zip(report.__struct_encode_fields__, astuple(report), strict=True)
-    tree = {name: Rows(value) if isinstance(value, list) else value for name, value in fields}
-    return api.json(req, tree)
+    return api.json(req, lists_as_rows(dict(fields)))
