@@ -20,8 +20,8 @@ from bench.beside import ROOT
 
 HOT = (
     "raft/core/follower", "raft/core/leader", "raft/core/machine", "raft/core/replication",
-    "core/yamux/*", "wire/msgpack", "wire/netrpc", "wire/yamux",
-    "state/kv", "state/fsm", "state/sorted_rows", "state/store", "util/metrics", "util/counted",
+    "rpc/yamux/core", "wire/msgpack", "wire/netrpc", "wire/yamux",
+    "state/kv", "state/fsm", "state/sorted_rows", "state/store", "telemetry/metrics",
     "net/http/incoming", "net/http/outgoing", "raft/applier", "raft/records",
     "interfaces/http/responses", "interfaces/http/options", "interfaces/http/query",
     "interfaces/http/response_cache",

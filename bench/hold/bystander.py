@@ -22,7 +22,7 @@ from multiprocessing.connection import Connection as Pipe
 
 from bench.hold.cluster import DNS_PORT, HTTP_PORT, prioritize
 
-INTERVAL_S = 0.02
+INTERVAL_S = 0.04
 """The time between two requests of one kind. The kinds are staggered within it."""
 TIMEOUT_S = 30.0
 _SOURCE = ("127.0.0.77", 0)

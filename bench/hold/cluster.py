@@ -30,8 +30,8 @@ SERVER_NAME = "server.dc1.consul"
 """The name in the certificate of all agents."""
 START_S, ELECTION_S = 90.0, 15.0
 RECOVERY_S, SNAPSHOTS_S = 15.0, 90.0
-IDLE_S, IDLE_CORES = 0.25, 0.7
-"""The agents are idle if together they use fewer cores than this for that long. The bystander needs less."""
+IDLE_S, IDLE_CORES = 0.25, 0.35
+"""The agents are idle if together they use fewer cores than this for that long, beyond their base load."""
 MASTER = "5f8d1c3e-6f3a-4a55-9f0e-0d2a8f1f7c01"
 """This token may do everything."""
 _ACL = {"enabled": True, "default_policy": "deny", "tokens": {"master": MASTER, "agent": MASTER}}
@@ -58,6 +58,8 @@ class Cluster:
     command: Sequence[str]
     processes: dict[str, subprocess.Popen[bytes]] = field(default_factory=dict)
     """By address."""
+    base_load: float = 0.0
+    """The cores that the agents need for the bystander."""
     _log_offsets: dict[str, int] = field(default_factory=dict)
 
     def request(
@@ -205,10 +207,14 @@ class Cluster:
 
     def is_idle(self) -> bool:
         """Observes the agents for `IDLE_S`, and returns True if they had little to do."""
+        return self.measure_load() < self.base_load + IDLE_CORES
+
+    def measure_load(self) -> float:
+        """Returns how many cores the agents use during the next `IDLE_S`."""
         agents = [Running(host, process.pid) for host, process in self.processes.items()]
         before_s = sum(agent.cpu_s() for agent in agents)
         time.sleep(IDLE_S)
-        return sum(agent.cpu_s() for agent in agents) - before_s < IDLE_S * IDLE_CORES
+        return (sum(agent.cpu_s() for agent in agents) - before_s) / IDLE_S
 
 
 def prioritize(pid: int, niceness: int = -10) -> None:

@@ -22,7 +22,7 @@ from envoy.service.discovery.v3 import discovery_pb2
 
 _CONFIG, _SERVICE, _PROXY = "/v1/config", "large", "large-proxy"
 _LISTENERS = "type.googleapis.com/envoy.config.listener.v3.Listener"
-_WAIT_S = 2.5
+_WAIT_S = 5.0
 _HTTP = {"Kind": "service-defaults", "Name": _SERVICE, "Protocol": "http"}
 
 

@@ -85,8 +85,9 @@ def run(
             target = Target(cluster, leader, fill(cluster, leader, scale))
             session = create_session(cluster, leader)
             with closing(Bystander(leader, target.token(BYSTANDER), session)) as bystander:
-                with bystander.watch():  # warms up connections and caches
-                    cluster.wait_until_idle()
+                cluster.wait_until_idle()
+                with bystander.watch():  # this also warms up connections and caches
+                    cluster.base_load = min(cluster.measure_load() for _ in range(4))
                 print(f"{program}: ready after {time.monotonic() - began:.0f} s", file=sys.stderr)
                 while pending:
                     scenario = pending.popleft()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import collections
+import math
 import re
 import selectors
 import socket
@@ -203,7 +204,7 @@ class _Exchange:
 
     def __init__(self, sock: socket.socket, payload: bytes, marker: Marker, expected: int) -> None:
         self.sock, self.unsent = sock, memoryview(payload)
-        self._marker, self._missing = marker, expected
+        self._marker, self._missing = marker, expected or math.inf
         self._tail = b""
 
     def write(self) -> bool:
@@ -230,7 +231,7 @@ class _Exchange:
         responses.update(map(self._marker.meaning, found))
         self._tail = seen[1 - self._marker.size :]  # too short for a whole one to be counted twice
         self._missing -= len(found)
-        return not data or self._missing == 0
+        return not data or self._missing <= 0
 
 
 def connect(host: str, port: int, sender: str = SENDER) -> socket.socket:
