@@ -122,7 +122,7 @@ def size_of_first(data: bytes | memoryview) -> int:
         read_size=_FIRST_BUFFER_BYTES, max_buffer_size=len(data) + _FIRST_BUFFER_BYTES
     )
     for start in range(0, len(data), _SKIPPED_BYTES):
-        unpacker.feed(data[start : start + _SKIPPED_BYTES])
+        unpacker.feed(memoryview(data)[start : start + _SKIPPED_BYTES])
         try:
             unpacker.skip()
         except msgpack.OutOfData:
