@@ -184,7 +184,7 @@ class WatchedServer:
 
     async def _check_response_cache(self) -> None:
         for path in PATHS:
-            cached = self._http.recall(f"/v1/{path}", self._token)
+            cached = self._http.lookup(f"/v1/{path}", self._token)
             fresh = await self._http.ask(f"/v1/{path}", self._token, is_stored=cached is None)
             if cached is not None:
                 expected = (fresh.status, fresh.head, fresh.body)

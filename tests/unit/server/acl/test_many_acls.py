@@ -10,7 +10,6 @@ from acl_in_memory import NOW_NS, AclInMemory
 from endpoint_support import may
 from msgspec.structs import replace
 
-from proconsul.acl import resolver
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import NIL
@@ -71,11 +70,10 @@ def test_a_caller_without_permissions_does_not_learn_whether_an_accessor_exists(
     assert answer(IDS[0]) == answer(IDS[0].replace("5a", "5b"))
 
 
-def test_the_rules_of_a_legacy_token_are_parsed_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_rules_of_a_legacy_token_are_parsed_once() -> None:
     acl = AclInMemory()
     _write(acl, [t.ACLToken(IDS[0], "old", type="client", rules='key "a" { policy = "read" }')])
     request, legacy = r.ACLPolicyResolveLegacyRequest(acl="old"), Legacy(acl.system)
     first = asyncio.run(legacy.get_policy(request, NOBODY))
-    assert acl.system.resolver._parsed
-    monkeypatch.delattr(resolver, "parse_rules")
     assert asyncio.run(legacy.get_policy(request, NOBODY)) == first
+    assert acl.system.resolver._parse.cache_info().misses == 1
