@@ -35,7 +35,7 @@ from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore
 from proconsul.state.snapshot import IndexEntry
 from proconsul.wire import msgpack
-from proconsul.wire.raft import Configuration, Server, Suffrage
+from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 
 FIRST_INDEX = 100
 CHUNK_BYTES = 1 << 20
@@ -136,7 +136,7 @@ def load_ours(server: OneServer, keys: int) -> None:
     last, term = store.last_index(), store.hard_state().term
     store.close()
     node = (server.data / "data" / "node-id").read_text(encoding="ascii").strip()
-    members = Configuration((Server(Suffrage.VOTER, node, f"{server.host}:8300"),))
+    members = Configuration((RaftPeer(Suffrage.VOTER, node, f"{server.host}:8300"),))
     sink = FileSnapshotStore(directory).create(
         SnapshotMeta(FIRST_INDEX + keys + last, term, members, 1)
     )

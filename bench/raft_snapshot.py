@@ -24,13 +24,13 @@ from bench.raft_restart import FIRST_INDEX, key, state
 from proconsul.domain.kv import DirEntry, KVSRequest
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.net.stream import PushStream
-from proconsul.raft.core.types import Config, HardState, Output, SnapshotMeta
+from proconsul.raft.core.types import Config, HardState, RaftOutput, SnapshotMeta
 from proconsul.raft.node import NodeConfig, RaftNode
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore
 from proconsul.raft.transport import Transport
 from proconsul.server.fsm import RaftFsm
-from proconsul.wire.raft import Configuration, Server, Suffrage
+from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 
 ADDRESS = "127.0.0.1:1"
 
@@ -91,9 +91,9 @@ async def measure(options: argparse.Namespace, path: Path) -> None:
         raise OSError("no route")
 
     log = LmdbStore(path)
-    log.write([Output(1, HardState(1))])
+    log.write([RaftOutput(1, HardState(1))])
     snapshots = FileSnapshotStore(path)
-    members = Configuration((Server(Suffrage.VOTER, "a", ADDRESS),))
+    members = Configuration((RaftPeer(Suffrage.VOTER, "a", ADDRESS),))
     sink = snapshots.create(SnapshotMeta(FIRST_INDEX + options.keys, 1, members, 1))
     for chunk in state(options.keys):
         sink.write(chunk)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from proconsul.gossip.core.memberlist import OpenStream, Output, SendPacket, WriteStream
+from proconsul.gossip.core.memberlist import MemberlistOutput, OpenStream, SendPacket, WriteStream
 from proconsul.gossip.core.memberlist.types import packed
 from proconsul.gossip.core.serf import SerfConfig
 from proconsul.util.address import Address
@@ -26,7 +26,7 @@ def encoded_table(members: Sequence[SerfConfig]) -> bytes:
         rows.append(
             memberlist.NodeRow(member.node_name, packed(host), port, tags, 1, alive, versions)
         )
-    state = serf.PushPull(2, {row.name: 1 for row in rows}, [], 1, [], 1)
+    state = serf.SerfPushPull(2, {row.name: 1 for row in rows}, [], 1, [], 1)
     return encode_push_pull(False, rows, encode_state(state))
 
 
@@ -40,11 +40,11 @@ class StandIn:
     def __init__(self, table: bytes) -> None:
         self.asks_back = False
         self._table = table
-        self._outputs: list[Output] = []
+        self._outputs: list[MemberlistOutput] = []
 
     def handle_packet(self, data: bytes, source: Address, now: float) -> None:
         for kind, body in unwrap_packet(data):
-            if kind == memberlist.Kind.PING:
+            if kind == memberlist.MessageKind.PING:
                 ping = memberlist.decode_ping(body)
                 ack = memberlist.encode_ack(memberlist.Ack(ping.seq_no, _COORDINATE))
                 self._outputs.append(SendPacket("", source, ack))
@@ -61,7 +61,7 @@ class StandIn:
     def stream_connected(self, sid: int, now: float) -> None:
         self._outputs.append(WriteStream(sid, self._table))
 
-    def take_outputs(self) -> list[Output]:
+    def take_outputs(self) -> list[MemberlistOutput]:
         outputs, self._outputs = self._outputs, []
         return outputs
 

@@ -19,9 +19,9 @@ from typing import Any
 from proconsul.testing.datacenters import waiting
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
 from proconsul.testing.datacenters.spec import Host, Software
-from proconsul.testing.datacenters.traffic import NotSentError, Response, Traffic
+from proconsul.testing.datacenters.traffic import AgentResponse, NotSentError, Traffic
 from proconsul.testing.datacenters.world import World
-from proconsul.testing.linearizability import Kind, Operation
+from proconsul.testing.linearizability import Operation, OperationKind
 
 BEAT_S = 0.04
 """Between writes of the beat. They go to the servers in turn, whether earlier ones were answered
@@ -116,7 +116,9 @@ class Load:
         response = await self.request(host, "GET", "/v1/kv/beat/?keys&consistent", b"", 10.0)
         present = set(json.loads(response.body))
         for key in {operation.key for operation in self.history}:
-            await self._record("end", key, Kind.READ, None, lambda key=key: self._value(host, key))
+            await self._record(
+                "end", key, OperationKind.READ, None, lambda key=key: self._value(host, key)
+            )
         return self.acknowledged - present, self.refused & present
 
     # -- clients
@@ -146,10 +148,10 @@ class Load:
             match self._rng.choice(("write", "read", "read", "cas")):
                 case "write":
                     write = self._writing(host, register, value)
-                    await self._record(name, register, Kind.WRITE, value, write)
+                    await self._record(name, register, OperationKind.WRITE, value, write)
                 case "read":
                     read = self._reading(host, register)
-                    await self._record(name, register, Kind.READ, None, read)
+                    await self._record(name, register, OperationKind.READ, None, read)
                 case _:
                     await self._cas(name, host, f"cas/{self.epoch}", value)
             await asyncio.sleep(PAUSE_S)
@@ -163,7 +165,7 @@ class Load:
         async def swap() -> bool:
             return await self._put(host, key, value, f"?cas={index}")
 
-        await self._record(name, key, Kind.CAS, (old, value), swap)
+        await self._record(name, key, OperationKind.CAS, (old, value), swap)
 
     def _writing(self, host: Host, key: str, value: str) -> Callable[[], Awaitable[None]]:
         async def write() -> None:
@@ -175,7 +177,12 @@ class Load:
         return lambda: self._value(host, key)
 
     async def _record(
-        self, client: str, key: str, kind: Kind, argument: Any, act: Callable[[], Awaitable[Any]]
+        self,
+        client: str,
+        key: str,
+        kind: OperationKind,
+        argument: Any,
+        act: Callable[[], Awaitable[Any]],
     ) -> None:
         clock = asyncio.get_running_loop().time
         called = clock()
@@ -184,7 +191,7 @@ class Load:
         except RefusedError:
             return
         except (OSError, asyncio.CancelledError) as error:
-            if kind is not Kind.READ:
+            if kind is not OperationKind.READ:
                 self.history.append(Operation(client, key, kind, argument, None, called, None))
             if isinstance(error, asyncio.CancelledError):
                 raise
@@ -222,7 +229,7 @@ class Load:
 
     async def request(
         self, host: Host, method: str, path: str, body: bytes = b"", timeout_s: float = 10.0
-    ) -> Response:
+    ) -> AgentResponse:
         """A 200 or 404. Raises `RefusedError` and, if the outcome is unknown, OSError."""
         try:
             response = await self._traffic.request(host, method, path, body, timeout_s)

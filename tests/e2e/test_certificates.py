@@ -36,7 +36,7 @@ def world(worlds: Worlds) -> Iterator[World]:
 
 
 def _pair(world: World, what: str) -> certs.KeyPair:
-    server, ca = certs.Role.SERVER, world.pki.authority
+    server, ca = certs.CertificateRole.SERVER, world.pki.authority
     match what:
         case "wrong CA":
             return certs.create_certificate(

@@ -9,7 +9,7 @@ import pytest
 from e2e_support import HEALED_S
 
 from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.spec import Host, Role, world_spec
+from proconsul.testing.datacenters.spec import Host, HostRole, world_spec
 from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
@@ -61,8 +61,8 @@ def test_all_hosts_of_a_datacenter_are_killed_and_come_back(world: World, datace
     proof.whole(world, HEALED_S)
 
 
-@pytest.mark.parametrize("role", [Role.SERVER, Role.GATEWAY])
-def test_host_comes_back_with_another_address(world: World, role: Role) -> None:
+@pytest.mark.parametrize("role", [HostRole.SERVER, HostRole.GATEWAY])
+def test_host_comes_back_with_another_address(world: World, role: HostRole) -> None:
     host = next(h for h in world.hosts if h.datacenter.name == "dc2" and h.role is role)
     world.move(host)
     world.start_host(host)

@@ -23,11 +23,11 @@ from proconsul.wire.memberlist_stream import (
 _VECTORS = json.loads((Path(__file__).parent / "memberlist.json").read_text())
 _KEYRING = Keyring(b"another key, 16!", (bytes(range(16)),))
 _CODECS: dict[int, tuple[Callable[[bytes], Any], Callable[[Any], bytes]]] = {
-    ml.Kind.PING: (ml.decode_ping, ml.encode_ping),
-    ml.Kind.ACK: (ml.decode_ack, ml.encode_ack),
-    ml.Kind.ALIVE: (ml.decode_alive, ml.encode_alive),
-    ml.Kind.SUSPECT: (ml.decode_suspect, ml.encode_suspect),
-    ml.Kind.DEAD: (ml.decode_dead, ml.encode_dead),
+    ml.MessageKind.PING: (ml.decode_ping, ml.encode_ping),
+    ml.MessageKind.ACK: (ml.decode_ack, ml.encode_ack),
+    ml.MessageKind.ALIVE: (ml.decode_alive, ml.encode_alive),
+    ml.MessageKind.SUSPECT: (ml.decode_suspect, ml.encode_suspect),
+    ml.MessageKind.DEAD: (ml.decode_dead, ml.encode_dead),
 }
 
 
@@ -44,7 +44,7 @@ def test_packets_decode_and_encode_to_the_same_bytes(peer: str) -> None:
             decode, encode = _CODECS[kind]
             assert encode(decode(body)) == bytes((kind,)) + body
             kinds.add(kind)
-    assert {ml.Kind.ACK, ml.Kind.ALIVE} <= kinds
+    assert {ml.MessageKind.ACK, ml.MessageKind.ALIVE} <= kinds
 
 
 @pytest.mark.parametrize("peer", ["consul", "serf", "encrypted"])
@@ -71,8 +71,8 @@ def test_consul_push_pull_is_written_the_same() -> None:
 def test_consul_packets_are_compressed_the_same() -> None:
     compared = 0
     for packet in _packets("consul"):
-        inner = packet[5:] if packet[0] == ml.Kind.HAS_CRC else packet
-        if inner[0] == ml.Kind.COMPRESS:
+        inner = packet[5:] if packet[0] == ml.MessageKind.HAS_CRC else packet
+        if inner[0] == ml.MessageKind.COMPRESS:
             plain = lzw.decompress(msgpack.unpack(inner[1:])[b"Buf"], 1 << 16)
             assert encode_compress(plain) == inner
             compared += 1

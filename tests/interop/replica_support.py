@@ -170,7 +170,7 @@ class ConsulFollower:
     def restore(self, state: bytes) -> None:
         """Replaces the server's state."""
         self.index += 1
-        members = raft.Configuration((raft.Server(raft.Suffrage.VOTER, "test", _LEADER),))
+        members = raft.Configuration((raft.RaftPeer(raft.Suffrage.VOTER, "test", _LEADER),))
         request = raft.InstallSnapshotRequest(
             _TERM,
             _LEADER.encode(),

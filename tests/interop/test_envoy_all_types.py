@@ -20,7 +20,7 @@ from envoy_support import (
 )
 from made_up_proxy import https_proxy
 
-from proconsul.envoy.endpoints import Endpoint
+from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.resources import ResourceSet
 from proconsul.interfaces.xds import subscriptions
 from proconsul.testing.certs import TestAuthority
@@ -30,7 +30,7 @@ pytestmark = pytest.mark.peer
 
 
 @contextlib.asynccontextmanager
-async def backend(name: str) -> AsyncIterator[Endpoint]:
+async def backend(name: str) -> AsyncIterator[ClusterEndpoint]:
     """An HTTP server that answers every request with its name."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -42,7 +42,7 @@ async def backend(name: str) -> AsyncIterator[Endpoint]:
 
     server = await asyncio.start_server(serve, "127.0.0.1")
     async with server:
-        yield Endpoint(*server.sockets[0].getsockname())
+        yield ClusterEndpoint(*server.sockets[0].getsockname())
 
 
 async def identify(address: tuple[str, int], context: ssl.SSLContext) -> tuple[str, str]:

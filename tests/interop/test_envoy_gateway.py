@@ -31,7 +31,7 @@ from envoy_support import (
 )
 
 from proconsul.envoy.assembly import Assembly
-from proconsul.envoy.endpoints import Endpoint
+from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.mesh_gateway import (
     LocalServer,
@@ -57,8 +57,8 @@ class World:
     server: TlsEcho
     """The only server, of dc2. Also answers as service `web` of dc2."""
 
-    def remote(self, *endpoints: Endpoint) -> RemoteDatacenter:
-        own = endpoints or (Endpoint(*self.gateways["dc2"]),)
+    def remote(self, *endpoints: ClusterEndpoint) -> RemoteDatacenter:
+        own = endpoints or (ClusterEndpoint(*self.gateways["dc2"]),)
         return RemoteDatacenter("dc2", own, own)
 
     def dc1(self, **changes: object) -> MeshGatewaySnapshot:
@@ -73,7 +73,7 @@ class World:
         return dataclasses.replace(base, **changes)  # type: ignore[arg-type]
 
     def dc2(self) -> MeshGatewaySnapshot:
-        backend = Endpoint("127.0.22.2", self.server.port)
+        backend = ClusterEndpoint("127.0.22.2", self.server.port)
         return MeshGatewaySnapshot(
             datacenter="dc2",
             domain="consul",
@@ -182,7 +182,7 @@ def test_flowing_connection_survives_changes_and_restart_of_the_control_plane(
             assert await client.request("1") == "alpha:1"
 
             # dc2 gets a second gateway, in front of the first: endpoints alone change.
-            second = Endpoint("127.0.22.9", w.gateways["dc2"][1])
+            second = ClusterEndpoint("127.0.22.9", w.gateways["dc2"][1])
             w.set(w.dc1(datacenters=(w.remote(*w.remote().gateways, second), more)))
             await shown(envoy, "/clusters", "127.0.22.9:", True)
             assert await client.request("2") == "alpha:2"
@@ -244,7 +244,7 @@ def test_refused_configuration_is_logged_once_and_changes_nothing(
             assert await client.request("still") == "alpha:still"
             again = await w.dial("server.dc2.consul")
             assert await again.request("here") == "alpha:here"
-            w.set(w.dc1(services=(LocalService("x", (Endpoint("127.0.21.9", 1),)),)))
+            w.set(w.dc1(services=(LocalService("x", (ClusterEndpoint("127.0.21.9", 1),)),)))
             envoy = w.envoys["dc1"]
             await listed(envoy, "x.default.dc1", True)
             await client.close()
@@ -264,8 +264,8 @@ def test_heals_with_two_dead_gateways_of_three(tmp_path: Path) -> None:
                     filler = fillers.enter_context(socket.socket())
                     filler.setblocking(False)
                     filler.connect_ex(hole.getsockname())
-                dead = Endpoint("127.0.22.8", free_port("127.0.22.8"))
-                silent = Endpoint(*hole.getsockname())
+                dead = ClusterEndpoint("127.0.22.8", free_port("127.0.22.8"))
+                silent = ClusterEndpoint(*hole.getsockname())
                 w.set(w.dc2())
                 alive = w.remote().gateways[0]
                 w.set(w.dc1(datacenters=(w.remote(alive, dead, silent),)))
@@ -283,7 +283,9 @@ def test_only_gateway_back_from_the_dead_is_used_although_reported_critical(tmp_
             w.set(w.dc2())
             port = free_port("127.0.22.5")
             # dc1's view: the only gateway of dc2 is a server that is down, reported critical.
-            w.set(w.dc1(datacenters=(w.remote(Endpoint("127.0.22.5", port, healthy=False)),)))
+            w.set(
+                w.dc1(datacenters=(w.remote(ClusterEndpoint("127.0.22.5", port, healthy=False)),))
+            )
             context = w.server.client_context
             for _ in range(3):
                 with pytest.raises((OSError, ssl.SSLError, TimeoutError)):

@@ -15,7 +15,7 @@ from proconsul.domain.config_entries import kinds
 from proconsul.domain.gateways import GatewayService
 from proconsul.domain.intention_permissions import IntentionHTTPPermission, IntentionPermission
 from proconsul.envoy.assembly import Assembly
-from proconsul.envoy.endpoints import Endpoint
+from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.ingress_gateway import IngressGatewaySnapshot, ingress_gateway_resources
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.mesh_gateway import (
@@ -40,7 +40,10 @@ pytestmark = pytest.mark.peer
 
 
 def test_a_mesh_gateways_resources_are_valid(tmp_path: Path) -> None:
-    address, name = Endpoint("192.0.2.1", 8443), Endpoint("gateway.example", 443, healthy=False)
+    address, name = (
+        ClusterEndpoint("192.0.2.1", 8443),
+        ClusterEndpoint("gateway.example", 443, healthy=False),
+    )
     snapshot = MeshGatewaySnapshot(
         datacenter="dc1",
         domain="consul",
@@ -75,7 +78,10 @@ def upstream_of(protocol: str, *, through_gateways: bool) -> ResolvedUpstream:
         splits = [kinds.ServiceSplit(100), kinds.ServiceSplit(0, "new")]
         entries.append(kinds.ServiceRouterConfigEntry(kinds.SERVICE_ROUTER, "db", [route]))
         entries.append(kinds.ServiceSplitterConfigEntry(kinds.SERVICE_SPLITTER, "db", splits))
-    chain, endpoints = chain_of("db", *entries), (Endpoint("192.0.2.1", 1), Endpoint("::1", 1))
+    chain, endpoints = (
+        chain_of("db", *entries),
+        (ClusterEndpoint("192.0.2.1", 1), ClusterEndpoint("::1", 1)),
+    )
     targets = {
         key: UpstreamTarget(
             target.datacenter, target.sni, "spiffe://t/db", endpoints, through_gateways
@@ -100,12 +106,20 @@ def test_sidecars_and_the_other_gateways_get_valid_resources(tmp_path: Path, pro
     upstreams = ((Bind("db", "::1", 2), upstream_of(protocol, through_gateways=True)),)
     exposed = (ExposePath(3, "/health", 81, "http2", parsed_from_check=True),)
     sidecar = SidecarSnapshot(
-        trust, leaf, bind, Endpoint("localhost", 80), protocol, access, None, upstreams, exposed
+        trust,
+        leaf,
+        bind,
+        ClusterEndpoint("localhost", 80),
+        protocol,
+        access,
+        None,
+        upstreams,
+        exposed,
     )
     direct = {"db": upstream_of(protocol, through_gateways=False)}
     ingress = IngressGatewaySnapshot(trust, leaf, ("127.0.0.1",), True, (link,), direct)
     external = ExternalService(
-        link, leaf, protocol, access, {"": (Endpoint("db.example", 1),), "v1": ()}
+        link, leaf, protocol, access, {"": (ClusterEndpoint("db.example", 1),), "v1": ()}
     )
     terminating = TerminatingGatewaySnapshot(
         "dc1", trust, (bind,), (external,), is_dns_logical=True
@@ -123,7 +137,7 @@ def test_sidecars_and_the_other_gateways_get_valid_resources(tmp_path: Path, pro
 
 def test_every_type_of_resource_is_checked(tmp_path: Path) -> None:
     files = TestAuthority(tmp_path).issue("web", ["web.example"])
-    backend = Endpoint("127.0.0.1", 2)
+    backend = ClusterEndpoint("127.0.0.1", 2)
     good = https_proxy(("127.0.0.1", 1), "a", backend, files)
     assert validation_errors(good, tmp_path) == ""
     assert "Cluster" in validation_errors(https_proxy(("::1", 1), "", backend, files), tmp_path)

@@ -17,9 +17,9 @@ from agent_support import until
 from proconsul.federation.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.locator import Gateway
 from proconsul.federation.status_causes import Cause
-from proconsul.federation.status_probe import Outcome, Prober
+from proconsul.federation.status_probe import FederationProber, ProbeOutcome
 from proconsul.net.tls_config import TlsConfig, TlsContexts
-from proconsul.rpc.dialer import Destination, Hop, Purpose
+from proconsul.rpc.dialer import Destination, DialStage, Purpose
 from proconsul.testing import peers
 from proconsul.testing.certs import CertificateFiles, TestAuthority
 from proconsul.testing.ports import free_ports
@@ -70,7 +70,7 @@ def consul(directory: Path, files: CertificateFiles) -> Iterator[Address]:
 @asynccontextmanager
 async def through_a_gateway(
     at: Address, ours: CertificateFiles
-) -> AsyncIterator[tuple[Prober, Gateway]]:
+) -> AsyncIterator[tuple[FederationProber, Gateway]]:
     """A prober whose every call takes a gateway that routes to the server at `at`."""
     gateway = SniGateway({"server.dc2.consul": at, "s1.server.dc2.consul": at})
     tls = TlsConfig(ca_file=ours.ca, cert_file=ours.certificate, key_file=ours.key)
@@ -84,16 +84,16 @@ async def through_a_gateway(
                 return await connect(via, name, purpose.alpn, deadline)
 
         deadline = asyncio.get_running_loop().time() + 60
-        prober = Prober("consul", Through(), connect, deadline, lambda _: False)  # type: ignore[arg-type]
+        prober = FederationProber("consul", Through(), connect, deadline, lambda _: False)  # type: ignore[arg-type]
         yield prober, Gateway(via)
 
 
 def look(
     tmp_path: Path, theirs: CertificateFiles, ours: CertificateFiles
-) -> tuple[Outcome, Outcome]:
+) -> tuple[ProbeOutcome, ProbeOutcome]:
     """(the server by its own name, any server through the gateway)."""
 
-    async def main() -> tuple[Outcome, Outcome]:
+    async def main() -> tuple[ProbeOutcome, ProbeOutcome]:
         async with through_a_gateway(at, ours) as (prober, gateway):
             server = await prober.server(Destination("dc2", "s1", ("192.0.2.2", 8300)))
             return server, await prober.gateway(gateway, "dc2")
@@ -116,7 +116,7 @@ def test_a_certificate_without_the_nodes_name(tmp_path: Path) -> None:
     server, gateway = look(tmp_path, theirs, authority.server("s1", "dc1"))
     assert gateway.is_ok
     assert server.failure is not None
-    assert (server.failure.hop, server.failure.cause) == (Hop.TLS, Cause.MISSING_NAME)
+    assert (server.failure.hop, server.failure.cause) == (DialStage.TLS, Cause.MISSING_NAME)
     assert server.failure.offered == ("server.dc2.consul", "localhost")
 
 
@@ -127,7 +127,7 @@ def test_consul_refuses_our_certificate_of_another_authority(tmp_path: Path) -> 
     ours = CertificateFiles(authority.ca_file, alien.certificate, alien.key)
     server, _ = look(tmp_path, authority.server("s1", "dc2"), ours)
     assert server.failure is not None
-    assert server.failure.hop is Hop.TLS
+    assert server.failure.hop is DialStage.TLS
     assert server.failure.cause in (Cause.OUR_CERTIFICATE_REFUSED, Cause.OUR_AUTHORITY_UNKNOWN)
 
 
@@ -136,5 +136,5 @@ def test_consul_refuses_our_expired_certificate(tmp_path: Path) -> None:
     ours = authority.server("s1", "dc1", expired=True)
     server, _ = look(tmp_path, authority.server("s1", "dc2"), ours)
     assert server.failure is not None
-    assert server.failure.hop is Hop.TLS
+    assert server.failure.hop is DialStage.TLS
     assert server.failure.cause in (Cause.OUR_CERTIFICATE_REFUSED, Cause.OUR_CERTIFICATE_EXPIRED)

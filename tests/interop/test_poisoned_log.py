@@ -13,7 +13,7 @@ from agent_support import OURS, STEADY, THEIRS, AgentProcess, Agents, needs_cons
 from quorum_support import Cluster, insist
 from replica_support import assert_equal_replicas, mixed_pair
 
-from proconsul.raft.core.types import Output
+from proconsul.raft.core.types import RaftOutput
 from proconsul.raft.store import LmdbStore
 from proconsul.wire.msgpack import pack
 from proconsul.wire.raft import Entry, LogType, decode_entry
@@ -111,7 +111,7 @@ def test_a_halted_server_names_the_command_that_skips_the_entry(tmp_path: Path) 
             )
             write = b"\2" + pack({"Op": "set", "DirEnt": {"Key": "after"}})
             store.write(
-                [Output(1, append=[poison, Entry(index + 1, term, LogType.COMMAND, write)])]
+                [RaftOutput(1, append=[poison, Entry(index + 1, term, LogType.COMMAND, write)])]
             )
         assert server.start().wait_exit() == 1
         assert f"operator raft skip-entry -data-dir=DIR -index={index}" in server.log()

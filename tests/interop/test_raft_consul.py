@@ -177,7 +177,7 @@ async def _both_lead_in_turn(tmp_path: Path, consul: Consul, our_id: str) -> Non
         assert await stream.read_exactly(1) == b"\x01"
         await node.serve(stream)
 
-    listener = tcp_server.Server(serve, name="raft")
+    listener = tcp_server.TcpServer(serve, name="raft")
     await listener.start("127.0.0.1", 0)
     ours = f"127.0.0.1:{listener.address[1]}"
     peers = [{"id": consul.id, "address": consul.address}, {"id": our_id, "address": ours}]

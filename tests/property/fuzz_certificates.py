@@ -16,7 +16,7 @@ from proconsul.pki.certificates import CertificateError, SigningRequestError
 from proconsul.pki.mesh_keys import generate
 
 _CLUSTER = spiffe.SigningId("11111111-2222-3333-4444-555555555555")
-_SERVICE = spiffe.ServiceId(_CLUSTER.host, "default", "dc1", "web")
+_SERVICE = spiffe.SpiffeServiceId(_CLUSTER.host, "default", "dc1", "web")
 
 
 def _der(pem: str) -> bytes:

@@ -22,7 +22,7 @@ from fuzz_dns import dns_targets
 from fuzz_inputs import GOLDEN, Target
 
 import proconsul.domain
-from proconsul.agent.events import UserEvent, decode_event, encode_event
+from proconsul.agent.events import FiredEvent, decode_event, encode_event
 from proconsul.agent.remote_exec import ExecEvent, ExecSpec, decode_json
 from proconsul.cluster.discovery import args
 from proconsul.cluster.server_meta import parse_server
@@ -52,7 +52,7 @@ from proconsul.gossip.core.memberlist import MemberlistConfig
 from proconsul.gossip.core.serf import Serf, SerfConfig
 from proconsul.gossip.core.serf.snapshot import parse_address, replay
 from proconsul.interfaces.http.acl import bodies as acl_bodies
-from proconsul.rpc.yamux.core import Session, YamuxConfig
+from proconsul.rpc.yamux.core import SessionCore, YamuxConfig
 from proconsul.state.errors import FsmError
 from proconsul.state.fsm import Fsm
 from proconsul.util import gobase64, goduration
@@ -133,17 +133,17 @@ def _memberlist() -> list[Target]:
     found = [
         Target(f"memberlist {kind.name}", decoder, [b for k, b in plain if k == kind] or [b"\x80"])
         for kind, decoder in {
-            memberlist.Kind.PING: memberlist.decode_ping,
-            memberlist.Kind.INDIRECT_PING: memberlist.decode_indirect_ping,
-            memberlist.Kind.ACK: memberlist.decode_ack,
-            memberlist.Kind.NACK: memberlist.decode_nack,
-            memberlist.Kind.SUSPECT: memberlist.decode_suspect,
-            memberlist.Kind.ALIVE: memberlist.decode_alive,
-            memberlist.Kind.DEAD: memberlist.decode_dead,
+            memberlist.MessageKind.PING: memberlist.decode_ping,
+            memberlist.MessageKind.INDIRECT_PING: memberlist.decode_indirect_ping,
+            memberlist.MessageKind.ACK: memberlist.decode_ack,
+            memberlist.MessageKind.NACK: memberlist.decode_nack,
+            memberlist.MessageKind.SUSPECT: memberlist.decode_suspect,
+            memberlist.MessageKind.ALIVE: memberlist.decode_alive,
+            memberlist.MessageKind.DEAD: memberlist.decode_dead,
         }.items()
     ]
     ring = Keyring(_KEY)
-    plain_streams = [s for s in streams if s[0] != memberlist.Kind.ENCRYPT]
+    plain_streams = [s for s in streams if s[0] != memberlist.MessageKind.ENCRYPT]
     return [
         *found,
         Target("lzw", lambda d: lzw.decompress(d, 1 << 20), [lzw.compress(packets[0]), bomb[:4096]],
@@ -250,7 +250,7 @@ def _raft() -> list[Target]:
     requests = [bytes.fromhex(v["request"]) for v in vectors.values() if "request" in v]
     responses = [bytes.fromhex(v["response"]) for v in vectors.values() if "response" in v]
     entry = raft.encode_entry(raft.Entry(1, 1, raft.LogType.COMMAND, b"data", b"ext"))
-    servers = raft.Configuration((raft.Server(raft.Suffrage.VOTER, "id", "127.0.0.1:1"),))
+    servers = raft.Configuration((raft.RaftPeer(raft.Suffrage.VOTER, "id", "127.0.0.1:1"),))
     asked = raft.AppendEntriesRequest(1, b"")
     return [
         Target("raft entry", raft.decode_entry, [entry]),
@@ -305,7 +305,7 @@ def _all_of(make: Callable[[], Any]) -> Callable[[bytes], None]:
 
 def _yamux(*, client: bool) -> Callable[[bytes], None]:
     def run(data: bytes) -> None:
-        session = Session(YamuxConfig(), client=client, now=0.0)
+        session = SessionCore(YamuxConfig(), client=client, now=0.0)
         if client:
             session.open()
         session.receive(data[:50], 0.0)
@@ -489,8 +489,8 @@ def _text() -> list[Target]:
         Target("remote exec event", lambda d: decode_json(d, ExecEvent), [b'{"Prefix":"p","Session":"s"}']),
         Target("remote exec job", lambda d: decode_json(d, ExecSpec),
                [b'{"Command":"x","Args":["a"],"Script":"aGk=","Wait":2000000000}']),
-        Target("user event", decode_event, [encode_event(UserEvent(_EVENT_ID, "n", version=1)),
-               encode_event(UserEvent(_EVENT_ID, "n", "a", raw_bytes(b"x"), "b", "c", 1))]),
+        Target("user event", decode_event, [encode_event(FiredEvent(_EVENT_ID, "n", version=1)),
+               encode_event(FiredEvent(_EVENT_ID, "n", "a", raw_bytes(b"x"), "b", "c", 1))]),
         Target("filter", _text_of(_filter), _FILTERS, (FilterError,)),
         Target("ACL rules", _text_of(_acl_rules), _RULES, (RulesError,)),
         Target("legacy ACL rules", _text_of(translate_legacy_rules), _RULES, (RulesError,)),

@@ -29,7 +29,7 @@ from proconsul.state.catalog import results as catalog_results
 from proconsul.state.fsm import Fsm
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import Tables
-from proconsul.state.txn import Outcome
+from proconsul.state.txn import TxnOutcome
 from proconsul.util.steps import run_to_completion
 
 _NODE, _NAME = st.sampled_from(["n1", "n2", "N2"]), st.sampled_from(["a", "b"])
@@ -165,7 +165,7 @@ def test_a_refused_command_changes_nothing(commands: list[bytes]) -> None:
     for index, command in enumerate(commands, start=20):
         before = _seen(fsm), fsm.store.version
         result = fsm.apply(index, command)
-        if isinstance(result, Exception) or (isinstance(result, Outcome) and result.errors):
+        if isinstance(result, Exception) or (isinstance(result, TxnOutcome) and result.errors):
             assert (_seen(fsm), fsm.store.version) == before
 
 

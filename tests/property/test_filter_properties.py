@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from proconsul.domain import catalog as c
 from proconsul.domain.filters.cache import compile_filter
-from proconsul.domain.filters.fields import Fields, Mapping, Record, Sequence, fields_of
+from proconsul.domain.filters.fields import Fields, Mapping, Sequence, StructType, fields_of
 from proconsul.domain.filters.grammar import parse
 from proconsul.domain.filters.tree import Both, Either, Expression, Match, Not, Operator
 from proconsul.util.steps import run_to_completion
@@ -72,7 +72,7 @@ EXPRESSIONS = st.recursive(
 )
 
 
-def holds(tree: Expression, row: Any, fields: Record) -> bool:
+def holds(tree: Expression, row: Any, fields: StructType) -> bool:
     match tree:
         case Not(of):
             return not holds(of, row, fields)
@@ -97,10 +97,10 @@ def compared(match: Match, value: Any, at: Fields, selector: tuple[str, ...]) ->
             if not value or selector[0] not in value:
                 return missing
             return compared(match, value[selector[0]], of, selector[1:])
-        case Record(fields):
+        case StructType(fields):
             attribute, below = fields[selector[0]]
             found = getattr(value, attribute)
-            if found is None and isinstance(below, Record):
+            if found is None and isinstance(below, StructType):
                 return missing
             return compared(match, found, below, selector[1:])
         case _:

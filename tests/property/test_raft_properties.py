@@ -44,7 +44,7 @@ JUNK = st.recursive(
 
 @settings(max_examples=150)
 @given(APPENDS | VOTES | PRE_VOTES | SNAPSHOTS | st.just(raft.TimeoutNowRequest()))
-def test_requests_round_trip(request: raft.Request) -> None:
+def test_requests_round_trip(request: raft.RaftRequest) -> None:
     wire = raft.encode_request(request)
     assert raft.decode_request(wire[0], unpack(wire[1:])) == request
 

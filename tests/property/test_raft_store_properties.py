@@ -10,10 +10,10 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from proconsul.raft.core.types import HardState, Output, SnapshotMeta
+from proconsul.raft.core.types import HardState, RaftOutput, SnapshotMeta
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore, StoreError
-from proconsul.wire.raft import Configuration, Entry, LogType, Server, Suffrage
+from proconsul.wire.raft import Configuration, Entry, LogType, RaftPeer, Suffrage
 
 _HARD = HardState(7, 6, b"10.0.0.1:8300")
 _ENTRIES = [Entry(i, 1 + i // 20, LogType.COMMAND, b"%d " % i * (i % 90)) for i in range(1, 61)]
@@ -24,10 +24,10 @@ def sound(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A log with a large entry, deleted pages and all."""
     path = tmp_path_factory.mktemp("log")
     store = LmdbStore(path)
-    store.write([Output(1, HardState(3), append=_ENTRIES[:40])])
-    store.write([Output(2, truncate_from=31)])
-    store.write([Output(3, _HARD, append=_ENTRIES[30:])])
-    store.write([Output(4, delete_to=5)])
+    store.write([RaftOutput(1, HardState(3), append=_ENTRIES[:40])])
+    store.write([RaftOutput(2, truncate_from=31)])
+    store.write([RaftOutput(3, _HARD, append=_ENTRIES[30:])])
+    store.write([RaftOutput(4, delete_to=5)])
     store.close()
     return path
 
@@ -37,9 +37,9 @@ def recent(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A log whose last entries are in the journal, in batches of ten."""
     path = tmp_path_factory.mktemp("log")
     store = LmdbStore(path)
-    store.write([Output(1, _HARD, append=_ENTRIES[:10])])
+    store.write([RaftOutput(1, _HARD, append=_ENTRIES[:10])])
     for begin in range(10, 60, 10):
-        store.write([Output(2, append=_ENTRIES[begin : begin + 10])])
+        store.write([RaftOutput(2, append=_ENTRIES[begin : begin + 10])])
     store.close()
     return path
 
@@ -103,7 +103,9 @@ def test_a_flipped_bit_of_the_journal(recent: Path, at: int, mask: int) -> None:
 def test_flipped_bits_of_a_snapshot(at: int, mask: int, name: str) -> None:
     with tempfile.TemporaryDirectory() as scratch:
         store = FileSnapshotStore(scratch)
-        meta = SnapshotMeta(9, 3, Configuration((Server(Suffrage.VOTER, "a", "10.0.0.1:8300"),)), 2)
+        meta = SnapshotMeta(
+            9, 3, Configuration((RaftPeer(Suffrage.VOTER, "a", "10.0.0.1:8300"),)), 2
+        )
         sink = store.create(meta)
         sink.write(b"the state" * 20)
         file = sink.commit().path / name

@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from proconsul.rpc.yamux.core import (
-    Session,
+    SessionCore,
     SessionFailed,
     StreamData,
     StreamEnded,
@@ -32,7 +32,7 @@ OPERATIONS = st.lists(
 
 class Side:
     def __init__(self, *, client: bool) -> None:
-        self.session = Session(CONFIG, client=client, now=0.0)
+        self.session = SessionCore(CONFIG, client=client, now=0.0)
         self.streams: list[int] = []
         self.ended: set[int] = set()
         self.sent: dict[int, bytearray] = defaultdict(bytearray)
@@ -99,7 +99,7 @@ def test_streams_arrive_whole(operations: list[tuple[str, bool, int, int, int]])
 @settings(max_examples=300, deadline=None)
 @given(st.lists(st.binary(max_size=64), max_size=20), st.booleans())
 def test_noise_never_raises(chunks: list[bytes], client: bool) -> None:
-    session = Session(CONFIG, client=client, now=0.0)
+    session = SessionCore(CONFIG, client=client, now=0.0)
     for chunk in chunks:
         session.receive(chunk, 0.0)
         session.take_output()
@@ -114,7 +114,7 @@ def test_noise_never_raises(chunks: list[bytes], client: bool) -> None:
     )
 )
 def test_plausible_frames_never_raise(frames: list[tuple[int, int, int, int]]) -> None:
-    session = Session(YamuxConfig(accept_backlog=3, streams_max=4), client=False, now=0.0)
+    session = SessionCore(YamuxConfig(accept_backlog=3, streams_max=4), client=False, now=0.0)
     session.open()
     for kind, flags, stream_id, length in frames:
         data = bytes(min(length, 64)) if kind == wire.DATA else b""

@@ -17,7 +17,7 @@ import pytest
 
 from proconsul.raft.core import follower, log, machine, state
 from proconsul.raft.core.leader import Leadership
-from proconsul.raft.core.membership import Membership
+from proconsul.raft.core.membership import RaftMembership
 from proconsul.raft.core.progress import Commitment
 from proconsul.raft.core.replication import Replication
 
@@ -50,12 +50,12 @@ MUTATIONS = [
     ),
     Mutation(
         "a vote is not persisted",
-        state.State, "set_hard", "self.hard = self.out.hard_state = hard",
+        state.RaftState, "set_hard", "self.hard = self.out.hard_state = hard",
         "self.hard = hard; self.out.hard_state = HardState(hard.term)",
     ),
     Mutation(
         "the term is not persisted",
-        state.State, "set_term", "self.set_hard(", "self.hard = (",
+        state.RaftState, "set_term", "self.set_hard(", "self.hard = (",
     ),
     Mutation(
         "two votes in one term",
@@ -98,7 +98,7 @@ MUTATIONS = [
     ),
     Mutation(
         "entries are confirmed before they are durable",
-        state.State, "reply", "wait = durable and", "wait = False and",
+        state.RaftState, "reply", "wait = durable and", "wait = False and",
     ),
     Mutation(
         "the leader counts itself before its disk has it",
@@ -118,11 +118,11 @@ MUTATIONS = [
     ),
     Mutation(
         "a change of members that was taken back stays",
-        Membership, "truncated", "first > self.latest_index", "True",
+        RaftMembership, "truncated", "first > self.latest_index", "True",
     ),
     Mutation(
         "a received snapshot leaves a log that does not fit",
-        state.State, "restore", "self.log.contains(meta.index, meta.term)", "True",
+        state.RaftState, "restore", "self.log.contains(meta.index, meta.term)", "True",
     ),
     Mutation(
         "entries of an earlier term's leader are taken",

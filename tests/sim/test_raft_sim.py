@@ -11,7 +11,7 @@ import sys
 
 import pytest
 
-from proconsul.testing.raftsim.world import World, run_seed
+from proconsul.testing.raftsim.world import SimWorld, run_seed
 
 RUNS = int(os.environ.get("PROCONSUL_SIM_RUNS", "400"))
 BASE_SEED = int(os.environ.get("PROCONSUL_SIM_SEED", "20260"))
@@ -55,7 +55,7 @@ def test_a_seed_decides_everything() -> None:
 
 
 def test_an_idle_cluster_keeps_its_leader_and_is_quiet() -> None:
-    world = World(BASE_SEED, names=5, peaceful=True)
+    world = SimWorld(BASE_SEED, names=5, peaceful=True)
     world.time.run(5)
     leader = world.leader()
     assert leader is not None

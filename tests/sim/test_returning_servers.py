@@ -9,21 +9,21 @@ from msgspec.structs import replace
 
 from proconsul.raft.core.types import Config
 from proconsul.testing.raftsim.server import SimServer
-from proconsul.testing.raftsim.world import World
+from proconsul.testing.raftsim.world import SimWorld
 
 DEFAULTS = Config.scaled()
 SEEDS = range(1, 4)
 
 
-def _led(seed: int, config: Config, old: tuple[str, ...] = ()) -> tuple[World, SimServer]:
-    world = World(seed, names=3, peaceful=True, config=config, old=old)
+def _led(seed: int, config: Config, old: tuple[str, ...] = ()) -> tuple[SimWorld, SimServer]:
+    world = SimWorld(seed, names=3, peaceful=True, config=config, old=old)
     world.time.run(25)
     leader = world.leader()
     assert leader is not None
     return world, leader
 
 
-def _cut_off(world: World, server: SimServer) -> None:
+def _cut_off(world: SimWorld, server: SimServer) -> None:
     others = [name for name in world.names if name != server.name]
     world.network.cut.update((server.name, name) for name in others)
     world.network.cut.update((name, server.name) for name in others)

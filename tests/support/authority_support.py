@@ -16,8 +16,8 @@ from proconsul.cluster.rate import Signal
 from proconsul.domain import connect as ca
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.domain.spiffe import AgentId, ServiceId
-from proconsul.federation.replicator import Source
+from proconsul.domain.spiffe import AgentId, SpiffeServiceId
+from proconsul.federation.replicator import ReplicationSource
 from proconsul.pki.ca import Subject, leaf_request
 from proconsul.pki.certificates import key_pem_of
 from proconsul.pki.mesh_keys import generate
@@ -48,7 +48,7 @@ class Datacenter:
         self.remote: Datacenter = self
         self.metrics = Metrics()
         self.primary = SimpleNamespace(
-            read=Primary(self).read, source=lambda: Source(str, self.primary_appeared)
+            read=Primary(self).read, source=lambda: ReplicationSource(str, self.primary_appeared)
         )
         self.primary_appeared = Signal()
         self.now_ns = 1_900_000_000_000_000_000
@@ -101,11 +101,13 @@ class Datacenter:
         """A service's certificate and key."""
         config = self.ca.config
         assert config is not None
-        identity = ServiceId(f"{config.cluster_id}.consul", "default", self.datacenter, service)
+        identity = SpiffeServiceId(
+            f"{config.cluster_id}.consul", "default", self.datacenter, service
+        )
         return await self.issue(identity)
 
     async def issue(
-        self, identity: ServiceId | AgentId, *dns_names: str
+        self, identity: SpiffeServiceId | AgentId, *dns_names: str
     ) -> tuple[ca.IssuedCert, str]:
         key = generate()
         request = leaf_request(Subject(identity.common_name, identity.uri, dns_names), key)

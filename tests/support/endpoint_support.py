@@ -35,7 +35,7 @@ from proconsul.state.fsm import Fsm
 from proconsul.state.store import Store
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
-from proconsul.wire.raft import Configuration, Server, Suffrage
+from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 
 
 class Only:
@@ -62,7 +62,7 @@ class RaftInMemory:
         self.led_by: list[str | None] = []
 
     def configuration(self) -> tuple[Configuration, int]:
-        return Configuration((Server(Suffrage.VOTER, *self.leader),)), 1
+        return Configuration((RaftPeer(Suffrage.VOTER, *self.leader),)), 1
 
     async def remove_server(self, server_id: str, _deadline: float) -> None:
         if self.refuses:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from proconsul.gossip.transport import OnPacket, OnStream, TransportError
+from proconsul.gossip.transport import GossipBindError, OnPacket, OnStream
 from proconsul.net.stream import PeerInfo, Stream, StreamError, memory_pair
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import Address
@@ -44,7 +44,7 @@ class MemoryTransport:
 
     async def start(self, on_packet: OnPacket, on_stream: OnStream) -> None:
         if self._address in self._network.transports:
-            raise TransportError(f"cannot bind gossip to {self._address}: address already in use")
+            raise GossipBindError(f"cannot bind gossip to {self._address}: address already in use")
         self._on_packet, self._on_stream = on_packet, on_stream
         self._network.transports[self._address] = self
 

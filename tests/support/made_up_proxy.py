@@ -17,8 +17,8 @@ from envoy.extensions.filters.network.http_connection_manager.v3 import (
 from envoy.extensions.transport_sockets.tls.v3 import common_pb2, secret_pb2, tls_pb2
 
 from proconsul.envoy.clusters import new_cluster, socket_address, with_endpoints
-from proconsul.envoy.endpoints import Endpoint, Priority
-from proconsul.envoy.resources import Resource, ResourceSet, pack
+from proconsul.envoy.endpoints import ClusterEndpoint, Priority
+from proconsul.envoy.resources import ResourceSet, XdsResource, pack
 from proconsul.testing.certs import CertificateFiles
 
 NAME = "entrance"
@@ -29,14 +29,14 @@ _ADS = config_source_pb2.ConfigSource(
 
 
 def https_proxy(
-    address: tuple[str, int], backend: str, endpoint: Endpoint, files: CertificateFiles
+    address: tuple[str, int], backend: str, endpoint: ClusterEndpoint, files: CertificateFiles
 ) -> ResourceSet:
     """Listens on `address` and leads all requests to the cluster `backend`."""
     return ResourceSet.of(
         [
-            Resource.of(NAME, _listener(address)),
-            Resource.of(NAME, _routes(backend)),
-            Resource.of(NAME, _secret(files)),
+            XdsResource.of(NAME, _listener(address)),
+            XdsResource.of(NAME, _routes(backend)),
+            XdsResource.of(NAME, _secret(files)),
             *with_endpoints(new_cluster(backend, 1.0), (Priority((endpoint,)),)),
         ]
     )

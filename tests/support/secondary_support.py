@@ -12,7 +12,7 @@ from proconsul.cluster.rate import RateLimiter
 from proconsul.domain.config_entries.kinds import ConfigEntry
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.replicator import Progress, ReplicationStatus
+from proconsul.federation.replicator import ReplicationStatus, RoundProgress
 from proconsul.rpc.table import Method
 from proconsul.server.primary.source import Primary
 from proconsul.state.errors import StateError
@@ -68,6 +68,8 @@ class Secondary:
 def commit(replica: Any, rows: Any) -> ReplicationStatus:
     status = ReplicationStatus()
     asyncio.run(
-        replica.commit(rows, 0, Progress(status, RateLimiter(1000.0, 100), logging.getLogger()))
+        replica.commit(
+            rows, 0, RoundProgress(status, RateLimiter(1000.0, 100), logging.getLogger())
+        )
     )
     return status

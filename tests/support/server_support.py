@@ -9,7 +9,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from proconsul.agent.call_limit import CallLimit
-from proconsul.agent.client import Client
+from proconsul.agent.client import ClientCore
 from proconsul.agent.config import ClientConfig
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.pools import GossipSettings
@@ -58,16 +58,16 @@ def server_config(name: str, data_dir: Path | None = None, **fields: object) -> 
     return replace(config, **fields)  # type: ignore[arg-type]
 
 
-def client(name: str, **fields: object) -> Client:
+def client(name: str, **fields: object) -> ClientCore:
     config = ClientConfig(identity(name), gossip(name), LOOPBACK, None, rpc_hold_s=4.0)
     from proconsul.net.tls_config import TlsConfig
 
     metrics = Metrics()
-    return Client(replace(config, **fields), TlsConfig(), metrics, CallLimit(metrics))  # type: ignore[arg-type]
+    return ClientCore(replace(config, **fields), TlsConfig(), metrics, CallLimit(metrics))  # type: ignore[arg-type]
 
 
 @asynccontextmanager
-async def running(*cores: Server | Client) -> AsyncIterator[None]:
+async def running(*cores: Server | ClientCore) -> AsyncIterator[None]:
     """Start all, join all to the first; close them all at the end."""
     try:
         for core in cores:

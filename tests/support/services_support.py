@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from proconsul.agent.checks.probes import CheckSpec
 from proconsul.agent.sync.catalog_writer import NodeIdentity
-from proconsul.agent.tokens import AgentTokens, Kind
+from proconsul.agent.tokens import AgentTokenKind, AgentTokens
 from proconsul.domain import catalog as c
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import EVERYTHING
@@ -26,7 +26,7 @@ NODE = NodeIdentity("dc1", "web", "11111111-2222-3333-4444-555555555555", "10.0.
 def tokens(*, agent: str = "", default: str = "") -> AgentTokens:
     """The agent's own tokens."""
     found = AgentTokens()
-    found.load({Kind.AGENT: agent, Kind.DEFAULT: default}, {})
+    found.load({AgentTokenKind.AGENT: agent, AgentTokenKind.DEFAULT: default}, {})
     return found
 
 

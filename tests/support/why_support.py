@@ -109,7 +109,7 @@ class TwoDatacenters:
 
     def why(self, source: str = "web", datacenter: str = "dc1", upstream: str = "") -> Report:
         """Asks an agent of dc1 about calls to `api`."""
-        call = facts.Call(source, "api", datacenter, upstream)
+        call = facts.MeshCall(source, "api", datacenter, upstream)
         known = facts.Facts(call, self.dc1.authorizer, self.default_allows, NOW)
         report = asyncio.run(collector.explain(known, "secret", self.rpc))
         assert not known.missing

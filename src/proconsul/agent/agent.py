@@ -21,12 +21,11 @@ from proconsul.agent.certificates import CertificateWatch
 from proconsul.agent.config import AgentSettings
 from proconsul.agent.coordinates import CoordinateSender
 from proconsul.agent.core import AgentCore
-from proconsul.agent.events import UserEvent as FiredEvent
-from proconsul.agent.events import UserEvents
+from proconsul.agent.events import FiredEvent, UserEvents
 from proconsul.agent.local_state import LocalState
-from proconsul.agent.membership import Membership
+from proconsul.agent.membership import AgentMembership
 from proconsul.agent.mesh.connect import AgentConnect
-from proconsul.agent.mesh.holdings import Holdings
+from proconsul.agent.mesh.holdings import CertificateReporter
 from proconsul.agent.mesh.leaf import LeafManager
 from proconsul.agent.self_view import program_stats, self_view
 from proconsul.agent.services.configured import ConfiguredDefinitions
@@ -34,7 +33,7 @@ from proconsul.agent.services.guarded import GuardedRegistrations
 from proconsul.agent.services.registrations import Registrations
 from proconsul.agent.sync.anti_entropy import AntiEntropy
 from proconsul.agent.sync.catalog_writer import NodeIdentity
-from proconsul.agent.tokens import KIND_BY_URL, AgentTokens, Kind
+from proconsul.agent.tokens import KIND_BY_URL, AgentTokenKind, AgentTokens
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.tags import NEW_LEADER_EVENT
 from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
@@ -88,7 +87,7 @@ class Agent:
         self._make_registrations()
         self._make_mesh()
         identity = settings.identity
-        self.membership = Membership(identity.datacenter, core, self.access)
+        self.membership = AgentMembership(identity.datacenter, core, self.access)
         self.events = UserEvents(
             identity.node_name,
             lambda: self.local.services().values(),
@@ -144,7 +143,7 @@ class Agent:
         self.connect = AgentConnect(identity, self.cache, leaves, self.access.authorizer, core.rpc)
         self.certificates = CertificateWatch(self.metrics)
         self.certificates.uses += core.certificates()
-        self._holdings = Holdings(
+        self._holdings = CertificateReporter(
             identity.node_name, core, self.certificates.uses, leaves, self.scope
         )
 
@@ -283,7 +282,10 @@ class Agent:
         kind = KIND_BY_URL.get(name)
         if kind is None:
             return False
-        if await self.tokens.replace(kind, token) and kind in (Kind.DEFAULT, Kind.AGENT):
+        if await self.tokens.replace(kind, token) and kind in (
+            AgentTokenKind.DEFAULT,
+            AgentTokenKind.AGENT,
+        ):
             self.anti_entropy.trigger_full()
         log.info("Updated agent's ACL token: token=%s", name)
         return True

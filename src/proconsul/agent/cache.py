@@ -24,7 +24,7 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from proconsul.agent.cache_entries import Entries, Entry, request_bytes
+from proconsul.agent.cache_entries import CacheEntries, CacheEntry, request_bytes
 from proconsul.agent.cache_types import CacheType
 from proconsul.cluster.rate import RateLimiter
 from proconsul.domain.acl.authorizer import Authorizer
@@ -46,7 +46,7 @@ BACKOFF_AFTER = 3
 """After so many failed refreshes, the next one is delayed."""
 _NS = 1_000_000_000
 
-Rights = Callable[[str], Awaitable[Authorizer | None]]
+ResolveAuthorizer = Callable[[str], Awaitable[Authorizer | None]]
 """Returns the present rights of a token: the same object for the same rights, None for an unknown token."""
 
 
@@ -82,12 +82,12 @@ class Cache:
         rng: Rng,
         metrics: Metrics,
         options: CacheOptions,
-        rights: Rights,
+        rights: ResolveAuthorizer,
     ) -> None:
         self._rpc, self._scope, self._rng, self._metrics = rpc, scope, rng, metrics
         self._rights = rights
         self._options = options
-        self._entries = Entries()
+        self._entries = CacheEntries()
         self._sweep: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:
@@ -113,7 +113,7 @@ class Cache:
         wait_ns = request.max_query_time_ns
         deadline = loop.time() + wait_ns / _NS if wait_ns > 0 else math.inf
         revalidate, first = request.must_revalidate, True
-        awaited: Entry | None = None
+        awaited: CacheEntry | None = None
         seen = None
         while True:
             rights = await self._rights(request.token) if kind.depends_on_rights else None
@@ -153,7 +153,7 @@ class Cache:
             revalidate = False
 
     async def _unchanged(
-        self, entry: Entry, kind: CacheType, request: Any, rights: Authorizer | None
+        self, entry: CacheEntry, kind: CacheType, request: Any, rights: Authorizer | None
     ) -> tuple[Any, CacheMeta]:
         """The answer when nothing newer came in time. `rights` are those with which the wait began."""
         if entry.value is None:
@@ -174,7 +174,7 @@ class Cache:
     # -- one answer
 
     @staticmethod
-    def _answers(entry: Entry, request: QueryOptions, revalidate: bool, seen: Any) -> bool:
+    def _answers(entry: CacheEntry, request: QueryOptions, revalidate: bool, seen: Any) -> bool:
         """Returns True if the entry satisfies the request. `seen` is its value before the caller's wait."""
         kind = entry.kind
         if not entry.valid:
@@ -186,7 +186,7 @@ class Cache:
         age = asyncio.get_running_loop().time() - (entry.fetched_at or 0.0)
         return not revalidate and not 0 < request.max_age_ns < age * _NS
 
-    def _hit(self, entry: Entry, first: bool) -> CacheMeta:
+    def _hit(self, entry: CacheEntry, first: bool) -> CacheMeta:
         now = asyncio.get_running_loop().time()
         if first:
             self._metrics.incr(f"consul.consul.cache.{entry.kind.name}.hit", 1)
@@ -203,14 +203,14 @@ class Cache:
 
     def _fetch(
         self, key: Hashable, kind: CacheType, request: Any, rights: Authorizer | None
-    ) -> Entry | None:
+    ) -> CacheEntry | None:
         """Starts to fetch the entry, unless that is under way. Its `changed` is set when it is done.
 
         Returns None if there is no room for another entry.
         """
         entry = self._entries.get(key)
         if entry is None:
-            entry = Entry(key, kind, client.get(), self._limiter(), rights)
+            entry = CacheEntry(key, kind, client.get(), self._limiter(), rights)
             entry.request_size = request_bytes(request)
             entry.expires_at = asyncio.get_running_loop().time() + kind.ttl_s
             if not self._entries.add(entry):
@@ -225,7 +225,7 @@ class Cache:
             entry.task = self._scope.spawn(f"cache {kind.name}", following)
         return entry
 
-    async def _follow(self, entry: Entry, request: Any) -> None:
+    async def _follow(self, entry: CacheEntry, request: Any) -> None:
         """Fetch once, or refresh for as long as the entry lives."""
         while True:
             entry.fetching = True
@@ -248,14 +248,14 @@ class Cache:
                 await asyncio.sleep(delay)
 
     @staticmethod
-    def _is_worth_it(entry: Entry) -> bool:
+    def _is_worth_it(entry: CacheEntry) -> bool:
         """Whether an entry is kept after it was fetched."""
         if (error := entry.error) is not None:
             return entry.valid and not (is_permission_denied(error) or ACL_NOT_FOUND in str(error))
         entry.unasked = 0 if entry.waiting else entry.unasked + 1
         return entry.unasked < UNASKED_MAX
 
-    async def _fetch_once(self, entry: Entry, request: Any) -> None:
+    async def _fetch_once(self, entry: CacheEntry, request: Any) -> None:
         kind, loop = entry.kind, asyncio.get_running_loop()
         try:
             if entry.limiter is not None:
@@ -276,7 +276,7 @@ class Cache:
             entry.fetched_at = loop.time()
             self._count(kind, "fetch_success")
 
-    async def _ask(self, entry: Entry, request: Any) -> tuple[Any, int]:
+    async def _ask(self, entry: CacheEntry, request: Any) -> tuple[Any, int]:
         """The servers' answer and its index (0: it has none)."""
         kind = entry.kind
         changes: dict[str, Any] = {"allow_stale": True} if kind.allow_stale else {}

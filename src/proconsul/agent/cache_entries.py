@@ -30,7 +30,7 @@ _FIELD_BYTES = 12
 """The usual size of the name of a field, with the headers of msgpack."""
 
 
-class Entry(Struct, eq=False):
+class CacheEntry(Struct, eq=False):
     """One request, and the last answer to it."""
 
     key: Hashable
@@ -67,24 +67,24 @@ class Entry(Struct, eq=False):
         self.changed.set()
 
 
-class Entries:
+class CacheEntries:
     """Entries by key, the least recently asked for first."""
 
     def __init__(self) -> None:
-        self._all: dict[Hashable, Entry] = {}
-        self._of_client: dict[Hashable, dict[Hashable, Entry]] = {}
+        self._all: dict[Hashable, CacheEntry] = {}
+        self._of_client: dict[Hashable, dict[Hashable, CacheEntry]] = {}
         self._bytes = 0
 
     def __len__(self) -> int:
         return len(self._all)
 
-    def __iter__(self) -> Iterator[Entry]:
+    def __iter__(self) -> Iterator[CacheEntry]:
         return iter(self._all.values())
 
-    def get(self, key: Hashable) -> Entry | None:
+    def get(self, key: Hashable) -> CacheEntry | None:
         return self._all.get(key)
 
-    def add(self, entry: Entry) -> bool:
+    def add(self, entry: CacheEntry) -> bool:
         """Add an entry, and remove an old one if necessary. Returns False if there is no room."""
         own = self._of_client.get(entry.client, {})
         if entry.client and len(own) >= ENTRIES_PER_CLIENT_MAX and not self._make_room(own):
@@ -99,14 +99,14 @@ class Entries:
         self._of_client.setdefault(entry.client, {})[entry.key] = entry
         return True
 
-    def asked(self, entry: Entry) -> None:
+    def asked(self, entry: CacheEntry) -> None:
         """Somebody asked for an entry, so it will be the last one to be removed."""
         entry.unasked = 0
         if self._all.get(entry.key) is entry:
             for entries in (self._all, self._of_client[entry.client]):
                 entries[entry.key] = entries.pop(entry.key)
 
-    def answered(self, entry: Entry, value: Any) -> None:
+    def answered(self, entry: CacheEntry, value: Any) -> None:
         """An entry has a new answer. Others make room for it if it is large."""
         entry.value = value
         if self._all.get(entry.key) is not entry:
@@ -117,7 +117,7 @@ class Entries:
         while self._bytes > BYTES_MAX and self._make_room(self._all):
             pass
 
-    def remove(self, entry: Entry) -> None:
+    def remove(self, entry: CacheEntry) -> None:
         """Remove an entry. Does nothing if it is removed already."""
         entry.end()
         if self._all.get(entry.key) is not entry:
@@ -129,7 +129,7 @@ class Entries:
             del self._of_client[entry.client]
         self._bytes -= entry.request_size + entry.size
 
-    def _make_room(self, entries: dict[Hashable, Entry]) -> bool:
+    def _make_room(self, entries: dict[Hashable, CacheEntry]) -> bool:
         """Remove the entry that nobody has asked for the longest time, if any may be removed."""
         oldest = next((entry for entry in entries.values() if not entry.waiting), None)
         if oldest is None:

@@ -24,13 +24,13 @@ ROW_BYTES = 8 * 1024
 _VALUE_BYTES = 64
 """The bytes added to the text of each item of a list or map."""
 
-Kind = Literal["service", "check"]
+ClaimKind = Literal["service", "check"]
 
 
 class Claim(NamedTuple):
     """The estimated size in bytes of one service or check."""
 
-    key: tuple[Kind, str]
+    key: tuple[ClaimKind, str]
     """The kind and the ID."""
     name: str
     """The name of the service; empty for checks of the node."""
@@ -67,7 +67,7 @@ class Capacity:
     """The claims of all services and checks of an agent."""
 
     def __init__(self) -> None:
-        self._claims: dict[tuple[Kind, str], Claim] = {}
+        self._claims: dict[tuple[ClaimKind, str], Claim] = {}
         self._budget = ByteBudget[str](BYTES_MAX)
 
     def require(self, claims: Iterable[Claim]) -> None:
@@ -90,7 +90,7 @@ class Capacity:
         self._claims[claim.key] = claim
         self._budget.add(claim.name, claim.size)
 
-    def free(self, kind: Kind, row_id: str) -> None:
+    def free(self, kind: ClaimKind, row_id: str) -> None:
         """Stops counting a service or check. Unknown IDs are ignored."""
         if (claim := self._claims.pop((kind, row_id), None)) is not None:
             self._budget.add(claim.name, -claim.size)

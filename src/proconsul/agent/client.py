@@ -42,7 +42,7 @@ from proconsul.rpc.expansion import decoded_answer
 from proconsul.rpc.limits import Rates
 from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.pool import ConnectionPool
-from proconsul.rpc.snapshot_stream import Answer, SnapshotRelay
+from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotRelay
 from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.runtime.clients import BusyError
 from proconsul.runtime.loops import LoopThread
@@ -65,7 +65,7 @@ REJOINS_MAX = 16
 LAN_SNAPSHOT = "serf/local.snapshot"
 
 
-class Client:
+class ClientCore:
     """Implements `agent.core.AgentCore` by asking the servers of the datacenter."""
 
     def __init__(
@@ -273,7 +273,7 @@ class Client:
 
     async def snapshot(
         self, request: SnapshotRequest, body: AsyncIterator[bytes]
-    ) -> tuple[SnapshotResponse, Answer]:
+    ) -> tuple[SnapshotResponse, SnapshotBody]:
         """Saves or restores the state of all servers. Tries servers until one can be reached."""
         self.limit.admit()
         failure: ProconsulError = errors.NoServersError()

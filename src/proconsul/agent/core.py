@@ -20,7 +20,7 @@ from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc.dependencies import Dependencies
 from proconsul.rpc.limits import Rates
 from proconsul.rpc.pool import ConnectionPool
-from proconsul.rpc.snapshot_stream import Answer
+from proconsul.rpc.snapshot_stream import SnapshotBody
 from proconsul.rpc.table import Method, RequestT, ResponseT
 
 if TYPE_CHECKING:
@@ -91,7 +91,7 @@ class AgentCore(Protocol):
 
     async def snapshot(
         self, request: SnapshotRequest, body: AsyncIterator[bytes]
-    ) -> tuple[SnapshotResponse, Answer]:
+    ) -> tuple[SnapshotResponse, SnapshotBody]:
         """Saves or restores the state of all servers.
 
         The caller must read the returned bytes to the end, or close them.

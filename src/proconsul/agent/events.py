@@ -39,7 +39,7 @@ VERSION_MAX = 1
 REMOTE_EXEC = "_rexec"
 
 
-class UserEvent(msgspec.Struct, frozen=True, omit_defaults=True):
+class FiredEvent(msgspec.Struct, frozen=True, omit_defaults=True):
     """One event."""
 
     id: str = field(default="", name="ID")
@@ -61,23 +61,23 @@ class UserEvent(msgspec.Struct, frozen=True, omit_defaults=True):
         return event_index(self.id)
 
 
-class HeardEvent(msgspec.Struct, frozen=True):
+class ReceivedEvent(msgspec.Struct, frozen=True):
     """An event and when gossip says it was fired."""
 
-    event: UserEvent
+    event: FiredEvent
     ltime: int
 
 
-def encode_event(event: UserEvent) -> bytes:
+def encode_event(event: FiredEvent) -> bytes:
     """Encodes an event for gossip. The payload is binary, as in Consul's encoding."""
     payload = event.payload
     raw = Raw(msgspec.msgpack.encode(payload)) if payload else NIL
     return msgspec.msgpack.encode(msgspec.structs.replace(event, raw_payload=raw))
 
 
-def decode_event(data: bytes) -> UserEvent:
+def decode_event(data: bytes) -> FiredEvent:
     """Decodes an event from gossip. Raises `WireError`, also if the ID is not a UUID."""
-    event = decode(data, UserEvent)
+    event = decode(data, FiredEvent)
     event = msgspec.structs.replace(event, raw_payload=raw_bytes(bytes_of(event.raw_payload)))
     digits = event.id.replace("-", "")
     if len(event.id) != 36 or len(digits) != 32 or not set(digits.lower()) <= _HEX:
@@ -88,7 +88,7 @@ def decode_event(data: bytes) -> UserEvent:
 _HEX = frozenset("0123456789abcdef")
 
 
-def check_event(event: UserEvent) -> None:
+def check_event(event: FiredEvent) -> None:
     """Raises `DomainError` with Consul's text for an event that must not be fired."""
     if not event.name:
         raise DomainError("User event missing name")
@@ -109,16 +109,16 @@ class UserEvents:
         self,
         node_name: str,
         services: Callable[[], Iterable[NodeService]],
-        remote_exec: Callable[[UserEvent], None] | None,
+        remote_exec: Callable[[FiredEvent], None] | None,
     ) -> None:
         """`remote_exec` runs a command that an event asks for; None ignores such events."""
         self._node, self._services, self._remote_exec = node_name, services, remote_exec
-        self._recent: deque[HeardEvent] = deque(maxlen=EVENTS_MAX)
+        self._recent: deque[ReceivedEvent] = deque(maxlen=EVENTS_MAX)
         self._changed = asyncio.Event()
-        self._waiting: deque[HeardEvent] = deque()
+        self._waiting: deque[ReceivedEvent] = deque()
         """Events in the order of their arrival. The filters of the first one are being applied."""
 
-    def recent(self) -> list[HeardEvent]:
+    def recent(self) -> list[ReceivedEvent]:
         """Oldest first."""
         return list(self._recent)
 
@@ -141,7 +141,7 @@ class UserEvents:
                 event.version,
                 event.name,
             )
-        heard = HeardEvent(event, said.ltime)
+        heard = ReceivedEvent(event, said.ltime)
         if not (self._waiting or event.node_filter or event.service_filter):
             self._accept(heard)
         elif len(self._waiting) >= WAITING_MAX:
@@ -166,7 +166,7 @@ class UserEvents:
             if self._waiting:
                 yield
 
-    def _accept(self, heard: HeardEvent) -> None:
+    def _accept(self, heard: ReceivedEvent) -> None:
         event = heard.event
         if event.name == REMOTE_EXEC:
             if self._remote_exec is None:
@@ -179,7 +179,7 @@ class UserEvents:
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
 
-    def _meant(self, event: UserEvent) -> bool:
+    def _meant(self, event: FiredEvent) -> bool:
         """Whether the filters match this agent. Raises `RegexpError` for an invalid filter."""
         if event.node_filter and not _select(event.node_filter, (self._node,)):
             return False

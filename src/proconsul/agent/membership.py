@@ -13,7 +13,7 @@ from proconsul.gossip.pool import GossipPool
 log = logging.getLogger("proconsul.agent")
 
 
-class Membership:
+class AgentMembership:
     """Every method needs a `token` with the rights for it. `wan` stands for the pool of all datacenters."""
 
     def __init__(self, datacenter: str, core: AgentCore, access: Access) -> None:

@@ -20,7 +20,7 @@ from typing import TypeVar
 from msgspec import MsgspecError, Struct
 from msgspec import json as fast_json
 
-from proconsul.agent.events import UserEvent
+from proconsul.agent.events import FiredEvent
 from proconsul.agent.tokens import AgentTokens
 from proconsul.cluster.identity import Identity
 from proconsul.domain.kv import (
@@ -76,7 +76,7 @@ class RemoteExec:
     def __init__(self, identity: Identity, caller: RpcCaller, tokens: AgentTokens) -> None:
         self._identity, self._caller, self._tokens = identity, caller, tokens
 
-    async def run(self, event: UserEvent) -> None:
+    async def run(self, event: FiredEvent) -> None:
         """Run one job from start to end. Errors are logged, and reported to the operator if possible."""
         log.debug("received remote exec event: id=%s", event.id)
         try:

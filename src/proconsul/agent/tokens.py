@@ -26,7 +26,7 @@ FILE = "acl-tokens.json"
 _FILE_BYTES_MAX = 1 << 16
 
 
-class Kind(Enum):
+class AgentTokenKind(Enum):
     """The token's name in the configuration, in files and in URLs."""
 
     DEFAULT = "default"
@@ -42,13 +42,13 @@ class Kind(Enum):
 KIND_BY_URL = {
     name: kind
     for kind, legacy in (
-        (Kind.DEFAULT, "acl_token"),
-        (Kind.AGENT, "acl_agent_token"),
-        (Kind.AGENT_MASTER, "acl_agent_master_token"),
-        (Kind.REPLICATION, "acl_replication_token"),
+        (AgentTokenKind.DEFAULT, "acl_token"),
+        (AgentTokenKind.AGENT, "acl_agent_token"),
+        (AgentTokenKind.AGENT_MASTER, "acl_agent_master_token"),
+        (AgentTokenKind.REPLICATION, "acl_replication_token"),
     )
     for name in (kind.value, legacy)
-} | {"agent_recovery": Kind.AGENT_MASTER}
+} | {"agent_recovery": AgentTokenKind.AGENT_MASTER}
 """Includes the names of Consul before 1.4, and one of Consul 1.11."""
 
 
@@ -67,40 +67,42 @@ class AgentTokens:
     def __init__(self, directory: Path | None = None) -> None:
         """`directory` is the data directory if tokens are to be kept there."""
         self._path = None if directory is None else directory / FILE
-        self._held = {kind: _Held("", by_api=False) for kind in Kind}
+        self._held = {kind: _Held("", by_api=False) for kind in AgentTokenKind}
         self._replacing = asyncio.Lock()
-        self._subscribers: dict[Callable[[Kind], None], None] = {}
+        self._subscribers: dict[Callable[[AgentTokenKind], None], None] = {}
 
     @property
     def default(self) -> str:
         """For requests without a token; empty is the anonymous one."""
-        return self._held[Kind.DEFAULT].token
+        return self._held[AgentTokenKind.DEFAULT].token
 
     @property
     def agent(self) -> str:
         """For the agent's own calls: the default token if there is no other."""
-        return self._held[Kind.AGENT].token or self.default
+        return self._held[AgentTokenKind.AGENT].token or self.default
 
     @property
     def replication(self) -> str:
         """For what a secondary datacenter copies from the primary."""
-        return self._held[Kind.REPLICATION].token
+        return self._held[AgentTokenKind.REPLICATION].token
 
     def is_agent_master(self, token: str) -> bool:
         """Whether it is the agent's master token. Always False for an empty token."""
-        master = self._held[Kind.AGENT_MASTER].token
+        master = self._held[AgentTokenKind.AGENT_MASTER].token
         return bool(token) and hmac.compare_digest(
             token.encode("utf-8", "surrogateescape"), master.encode("utf-8", "surrogateescape")
         )
 
-    def subscribe(self, callback: Callable[[Kind], None]) -> Callable[[], None]:
+    def subscribe(self, callback: Callable[[AgentTokenKind], None]) -> Callable[[], None]:
         """Call `callback` after every change of a token, until the returned function is called."""
         self._subscribers[callback] = None
         return lambda: self._subscribers.pop(callback, None)
 
-    def load(self, configured: Mapping[Kind, str], kept: Mapping[Kind, str]) -> None:
+    def load(
+        self, configured: Mapping[AgentTokenKind, str], kept: Mapping[AgentTokenKind, str]
+    ) -> None:
         """Take over the configuration's tokens, except where the file (`read`) has one."""
-        for kind in Kind:
+        for kind in AgentTokenKind:
             in_file, in_config = kept.get(kind, ""), configured.get(kind, "")
             if in_file and in_config:
                 log.warning(
@@ -110,7 +112,7 @@ class AgentTokens:
                 )
             self._hold(kind, _Held(in_file or in_config, by_api=bool(in_file)))
 
-    async def replace(self, kind: Kind, token: str) -> bool:
+    async def replace(self, kind: AgentTokenKind, token: str) -> bool:
         """Replaces a token at run time, in the file first. Returns False if it was the same already.
 
         Raises `TokensError`, and leaves the token as it was.
@@ -120,7 +122,7 @@ class AgentTokens:
             await asyncio.to_thread(self._save, {**self._held, kind: new})
             return self._hold(kind, new)
 
-    def _hold(self, kind: Kind, held: _Held) -> bool:
+    def _hold(self, kind: AgentTokenKind, held: _Held) -> bool:
         changed = self._held[kind] != held
         self._held[kind] = held
         if changed:
@@ -130,21 +132,23 @@ class AgentTokens:
 
     # -- the file --------------------------------------------------------------------------
 
-    def read(self) -> dict[Kind, str]:
+    def read(self) -> dict[AgentTokenKind, str]:
         """Returns the tokens in the file. If it cannot be read, the agent starts without them."""
         if self._path is None:
             return {}
         try:
             with self._path.open("rb") as file:
                 value = json.loads(file.read(_FILE_BYTES_MAX))
-            return {kind: str(value[kind.value]) for kind in Kind if value.get(kind.value)}
+            return {
+                kind: str(value[kind.value]) for kind in AgentTokenKind if value.get(kind.value)
+            }
         except FileNotFoundError:
             return {}
         except (OSError, ValueError, AttributeError) as error:
             log.warning("unable to load persisted tokens: path=%s error=%s", self._path, error)
             return {}
 
-    def _save(self, tokens_held: Mapping[Kind, _Held]) -> None:
+    def _save(self, tokens_held: Mapping[AgentTokenKind, _Held]) -> None:
         """Write the tokens that were set at run time to the file, if there is one."""
         if self._path is None:
             return

@@ -21,7 +21,7 @@ import uvloop
 
 from proconsul.agent.agent import Agent
 from proconsul.agent.call_limit import CallLimit
-from proconsul.agent.client import Client
+from proconsul.agent.client import ClientCore
 from proconsul.agent.core import AgentCore
 from proconsul.agent.tokens import AgentTokens
 from proconsul.app import build
@@ -144,7 +144,7 @@ class _Process:
         config, metrics = self._config, self._metrics
         limit = CallLimit(metrics, config.limits.rpc_rate, config.limits.rpc_max_burst)
         if not config.server:
-            return Client(build.client_config(config), build.tls_config(config), metrics, limit)
+            return ClientCore(build.client_config(config), build.tls_config(config), metrics, limit)
         # Clients do not load this, since it is most of the program and there are many of them.
         from proconsul.agent.server_core import ServerCore
 

@@ -13,7 +13,7 @@ from proconsul.acl.settings import AclSettings
 from proconsul.agent.cache import CacheOptions
 from proconsul.agent.checks.probes import AgentTls
 from proconsul.agent.config import AgentSettings, ClientConfig
-from proconsul.agent.tokens import Kind
+from proconsul.agent.tokens import AgentTokenKind
 from proconsul.app.debug_config import debug_config
 from proconsul.app.gossip import lan_settings, wan_settings
 from proconsul.cluster.identity import Identity
@@ -94,14 +94,14 @@ def acl_settings(config: AgentConfig) -> AclSettings:
     )
 
 
-def agent_tokens(config: AgentConfig) -> dict[Kind, str]:
+def agent_tokens(config: AgentConfig) -> dict[AgentTokenKind, str]:
     """The agent's own tokens in the configuration."""
     tokens = config.acl.tokens
     return {
-        Kind.DEFAULT: tokens.default,
-        Kind.AGENT: tokens.agent,
-        Kind.AGENT_MASTER: tokens.agent_master,
-        Kind.REPLICATION: tokens.replication,
+        AgentTokenKind.DEFAULT: tokens.default,
+        AgentTokenKind.AGENT: tokens.agent,
+        AgentTokenKind.AGENT_MASTER: tokens.agent_master,
+        AgentTokenKind.REPLICATION: tokens.replication,
     }
 
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from proconsul import CONSUL_VERSION, VERSION
 from proconsul.cluster.discovery.args import describe, is_secret
-from proconsul.config.model import AgentConfig, Join, ListenAddress
+from proconsul.config.model import AgentConfig, JoinSection, ListenAddress
 from proconsul.util import defaults
 from proconsul.util.address import host_port
 from proconsul.util.goduration import format_duration as duration
@@ -162,7 +162,7 @@ def _urls(addresses: Iterable[ListenAddress]) -> list[str]:
     return [_url(one) for one in addresses]
 
 
-def _join(pool: str, join: Join) -> dict[str, Any]:
+def _join(pool: str, join: JoinSection) -> dict[str, Any]:
     return {
         f"StartJoinAddrs{pool}": list(join.start_join),
         f"RetryJoin{pool}": _described(join.retry_join),

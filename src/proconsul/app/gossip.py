@@ -9,7 +9,7 @@ from pathlib import Path
 from msgspec.structs import asdict, replace
 
 from proconsul.cluster.pools import GossipSettings
-from proconsul.config.model import AgentConfig, GossipTuning, Join
+from proconsul.config.model import AgentConfig, GossipTuning, JoinSection
 from proconsul.gossip import keyring_file
 from proconsul.gossip.core.memberlist import MemberlistConfig
 from proconsul.gossip.core.memberlist.config import consul_lan_config, consul_wan_config
@@ -39,7 +39,7 @@ def _settings(
     config: AgentConfig,
     base: MemberlistConfig,
     tuning: GossipTuning,
-    join: Join,
+    join: JoinSection,
     keys: tuple[Keyring | None, Path | None],
     bind: Address,
 ) -> GossipSettings:

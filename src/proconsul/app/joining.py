@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from proconsul.agent.core import AgentCore
 from proconsul.cluster.retry_join import Resolver, RetryJoinError, retry_join
-from proconsul.config.model import AgentConfig, Join
+from proconsul.config.model import AgentConfig, JoinSection
 from proconsul.gossip.pool import GossipPool
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError
@@ -46,9 +46,9 @@ class Joining:
     def resolver(self) -> Resolver:
         """Created only when it is needed: providers take memory, and most agents are given addresses."""
         if self._resolver is None:
-            from proconsul.cluster.discovery.resolver import DiscoveryResolver, installed_discover
+            from proconsul.cluster.discovery.resolver import JoinResolver, installed_discover
 
-            self._resolver = DiscoveryResolver(installed_discover())
+            self._resolver = JoinResolver(installed_discover())
         return self._resolver
 
     async def _join_lan(self, pool: GossipPool) -> None:
@@ -60,7 +60,11 @@ class Joining:
         tried()
 
     async def _join(
-        self, name: str, pool: GossipPool, join: Join, on_retry: Callable[[], None] = lambda: None
+        self,
+        name: str,
+        pool: GossipPool,
+        join: JoinSection,
+        on_retry: Callable[[], None] = lambda: None,
     ) -> bool:
         """Returns False if it was given up, which ends the agent."""
         try:

@@ -18,7 +18,7 @@ from msgspec import Struct
 
 from proconsul.agent.checks.network import ProbeError, http_probe
 from proconsul.domain.golang.json import to_json
-from proconsul.domain.watches import Progress, Watch, WatchError, parse_watch
+from proconsul.domain.watches import WatchError, WatchPlan, WatchProgress, parse_watch
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.net.http import Request, Response
 from proconsul.runtime.scope import TaskScope
@@ -52,7 +52,7 @@ class HttpHandler(Struct, frozen=True):
 class Plan(Struct, frozen=True):
     """A watch and its handler: the words of a command, or a URL."""
 
-    watch: Watch
+    watch: WatchPlan
     handler: HttpHandler | tuple[str, ...]
 
 
@@ -148,10 +148,12 @@ class Watches:
         self._is_reload = True
 
     def _begin(self, plan: Plan) -> asyncio.Task[None]:
-        follow = partial(self._follow, plan, Progress(plan.watch, old_events=not self._is_reload))
+        follow = partial(
+            self._follow, plan, WatchProgress(plan.watch, old_events=not self._is_reload)
+        )
         return self._scope.supervise(f"watch-{plan.watch.type}", follow)
 
-    async def _follow(self, plan: Plan, progress: Progress) -> None:
+    async def _follow(self, plan: Plan, progress: WatchProgress) -> None:
         while True:
             response = await self._ask(plan.watch, progress.query())
             if response.status not in (200, 404):
@@ -170,7 +172,7 @@ class Watches:
             if (body := await _news(progress, response)) is not None:
                 await _tell(plan, body, _index(response))
 
-    async def _ask(self, watch: Watch, query: dict[str, Any]) -> Response:
+    async def _ask(self, watch: WatchPlan, query: dict[str, Any]) -> Response:
         if watch.datacenter:
             query["dc"] = watch.datacenter
         target = quote(watch.path, safe="/-_.~") + "?" + urlencode(query, doseq=True)
@@ -189,7 +191,7 @@ def _index(response: Response) -> int:
     return 0
 
 
-def _convert_long(watch: Watch | None, chunks: Sequence[bytes]) -> tuple[bytes, bytes]:
+def _convert_long(watch: WatchPlan | None, chunks: Sequence[bytes]) -> tuple[bytes, bytes]:
     """Returns a long response in the handler's form, and its hash, so that the watch need not keep it.
 
     Rows are decoded one at a time to save memory. Without `watch`, the form stays as it is.
@@ -201,7 +203,7 @@ def _convert_long(watch: Watch | None, chunks: Sequence[bytes]) -> tuple[bytes, 
     return body, hashlib.sha256(body).digest()
 
 
-async def _news(progress: Progress, response: Response) -> bytes | None:
+async def _news(progress: WatchProgress, response: Response) -> bytes | None:
     """Returns the JSON for the handler, or None if nothing has changed."""
     watch, chunks, index = progress.watch, response.chunks, _index(response)
     # Handlers get the answer about services as it is, unless `-dev` has indented it.

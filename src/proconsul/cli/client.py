@@ -39,7 +39,7 @@ class ApiError(CommandError):
         """The index from which a blocking query continues after a 404."""
 
 
-class Settings(NamedTuple):
+class ConnectionSettings(NamedTuple):
     """How to reach the agent, and the options of its requests."""
 
     address: str = DEFAULT_ADDRESS
@@ -63,7 +63,7 @@ class Settings(NamedTuple):
         return f"Settings({self.scheme}://{self.address})"
 
 
-def settings_from(parsed: Parsed) -> Settings:
+def settings_from(parsed: Parsed) -> ConnectionSettings:
     """Returns the settings. Flags override the environment. Raises CommandError."""
     env = os.environ
 
@@ -84,7 +84,7 @@ def settings_from(parsed: Parsed) -> Settings:
         address = rest
     else:
         address = prefix
-    return Settings(
+    return ConnectionSettings(
         address=address if scheme == "unix" else address.rstrip("/"),
         scheme=scheme,
         token=_token(parsed, env.get("CONSUL_HTTP_TOKEN", "")),
@@ -129,7 +129,7 @@ def _token(parsed: Parsed, from_environment: str) -> str:
 class Client:
     """Sends requests to the agent. Errors have the texts of Consul's own client."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: ConnectionSettings) -> None:
         self.settings = settings
 
     def get(self, path: str, query: Query | None = None) -> Any:

@@ -11,7 +11,7 @@ from proconsul.cli.children import exit_text, start
 from proconsul.cli.command import CLIENT_FLAGS, SERVER_FLAGS, Command, connect, err, out
 from proconsul.cli.errors import CommandError
 from proconsul.cli.locking import InUseError, Lock, Lockable, Semaphore
-from proconsul.cli.startup_retry import WAIT_FLAG, Patience
+from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
 from proconsul.config.goflags import Flag, Parsed, bool_flag, parse_int, string_flag
 from proconsul.util.goduration import parse_duration
 
@@ -137,7 +137,7 @@ def _run(parsed: Parsed) -> int:
     what = " ".join(parsed.args[1:])
     name = parsed["name"] or f"Consul lock for '{what}' at '{prefix}'"
     client = connect(parsed)
-    patience = Patience(parsed["wait"])
+    patience = StartupRetry(parsed["wait"])
     patience.call(client.node_name)
     patience.until(lambda: client.get("/v1/status/leader"), "the servers to elect a leader")
     runner = _Runner(parsed)

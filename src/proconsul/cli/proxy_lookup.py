@@ -10,7 +10,7 @@ from typing import Any
 
 from proconsul.cli.client import ApiError, Client
 from proconsul.cli.errors import CommandError
-from proconsul.cli.startup_retry import Patience
+from proconsul.cli.startup_retry import StartupRetry
 from proconsul.config.goflags import Flag, string_flag
 
 SIDECAR_KIND = "connect-proxy"
@@ -33,7 +33,7 @@ def proxy_flags() -> tuple[Flag, Flag]:
     )
 
 
-def sidecar_id(agent: Client, patience: Patience, service_id: str) -> str:
+def sidecar_id(agent: Client, patience: StartupRetry, service_id: str) -> str:
     """Returns the ID of the only proxy of a service instance. Raises `CommandError`."""
 
     def sidecars() -> list[str]:
@@ -57,7 +57,7 @@ def sidecar_id(agent: Client, patience: Patience, service_id: str) -> str:
     return found[0]
 
 
-def only_gateway(agent: Client, patience: Patience, kind: str) -> dict[str, Any]:
+def only_gateway(agent: Client, patience: StartupRetry, kind: str) -> dict[str, Any]:
     """Returns the only gateway of this kind on the agent. Raises `CommandError`."""
     found = patience.until(lambda: _of_kind(agent, kind), f"a {kind} service on this agent")
     if len(found) != 1:
@@ -68,7 +68,7 @@ def only_gateway(agent: Client, patience: Patience, kind: str) -> dict[str, Any]
     return found[0]
 
 
-def registration(agent: Client, patience: Patience, proxy_id: str) -> dict[str, Any]:
+def registration(agent: Client, patience: StartupRetry, proxy_id: str) -> dict[str, Any]:
     """Returns a proxy or gateway with what config entries add to it. Raises `CommandError`."""
     path = f"/v1/agent/service/{proxy_id}"
     service: dict[str, Any] | None = None

@@ -72,11 +72,13 @@ def _lan(client: Client, nodes: list[str]) -> Pair:
 
 
 def _distance_ms(first: dict[str, Any] | None, second: dict[str, Any] | None) -> float:
-    from proconsul.gossip.core.serf.coordinate import Coordinate
+    from proconsul.gossip.core.serf.coordinate import VivaldiCoordinate
 
-    def position(view: dict[str, Any] | None) -> Coordinate:
+    def position(view: dict[str, Any] | None) -> VivaldiCoordinate:
         view = view or {}
-        return Coordinate(tuple(view["Vec"]), view["Error"], view["Adjustment"], view["Height"])
+        return VivaldiCoordinate(
+            tuple(view["Vec"]), view["Error"], view["Adjustment"], view["Height"]
+        )
 
     seconds = position(first).distance_to(position(second))
     return int(seconds * 1e9) / 1e6  # like Go, which has whole nanoseconds

@@ -191,12 +191,12 @@ def _write_machine(
     authority = directory / "ca.pem"
 
     def make() -> tuple[bytes, bytes]:
-        role = certs.Role.SERVER if machine.is_server else certs.Role.CLIENT
+        role = certs.CertificateRole.SERVER if machine.is_server else certs.CertificateRole.CLIENT
         ca = certs.KeyPair(authority.read_bytes(), (directory / "ca-key.pem").read_bytes())
         node = machine.name if machine.is_server else ""
         try:
             pair = certs.create_certificate(ca, role, datacenter=datacenter, node=node)
-        except certs.CertificateError as error:
+        except certs.SigningError as error:
             raise CommandError(str(error)) from None
         return pair.certificate, pair.key
 

@@ -13,7 +13,7 @@ from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
 from proconsul.domain.config_entries.messages import open_request
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType
-from proconsul.raft.core.types import Output, RaftError
+from proconsul.raft.core.types import RaftError, RaftOutput
 from proconsul.raft.snapshots import FileSnapshotStore, sync_directory
 from proconsul.raft.store import LmdbStore
 from proconsul.util.errors import WireError
@@ -63,7 +63,7 @@ def _skip(store: LmdbStore, directory: Path, index: int, *, replace: bool) -> No
         copy = _save_copy(directory, entry)
         later = filter(None, map(store.get, range(index + 1, store.last_index() + 1)))
         entries = [Entry(index, entry.term, LogType.NOOP), *later]
-        store.write([Output(1, truncate_from=index, append=entries)])
+        store.write([RaftOutput(1, truncate_from=index, append=entries)])
         out(f"The entry is now a no-op. A copy, which may contain secrets, is in {copy}.")
         out("Do the same on every other server before you start any of them.")
 

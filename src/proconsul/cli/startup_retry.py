@@ -45,7 +45,7 @@ WAIT_FLAG = Flag(
 )
 
 
-class Patience:
+class StartupRetry:
     """Repeats requests that come too early, for at most `limit_s` seconds in total."""
 
     def __init__(self, limit_s: float, *, permissions_may_come: bool = False) -> None:

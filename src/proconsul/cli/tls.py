@@ -66,18 +66,18 @@ def _cert_create(parsed: Parsed) -> int:
     for name, what in (("ca", "ca"), ("key", "key")):
         if not parsed[name]:
             raise CommandError(f"Please provide the {what}")
-    roles = [role for role in certs.Role if parsed[role.value]]
+    roles = [role for role in certs.CertificateRole if parsed[role.value]]
     if len(roles) != 1:
         raise CommandError("Please provide either -server, -client, or -cli")
     role = roles[0]
-    if parsed["node"] and role is not certs.Role.SERVER:
+    if parsed["node"] and role is not certs.CertificateRole.SERVER:
         raise CommandError("-node requires -server")
     domain, datacenter = parsed["domain"], parsed["dc"]
     certificate, key = _free_names(f"{datacenter}-{role.value}-{domain}")
     ca_file = parsed["ca"].replace("#DOMAIN#", domain, 1)
     key_file = parsed["key"].replace("#DOMAIN#", domain, 1)
     ca = certs.KeyPair(_read(ca_file, "CA"), _read(key_file, "CA key"))
-    if role is certs.Role.SERVER:
+    if role is certs.CertificateRole.SERVER:
         out(_WARNING)
     out(f"==> Using {ca_file} and {key_file}")
     try:
@@ -91,7 +91,7 @@ def _cert_create(parsed: Parsed) -> int:
             dns_names=parsed["additional-dnsname"],
             ip_addresses=parsed["additional-ipaddress"],
         )
-    except (certs.CertificateError, ValueError) as error:
+    except (certs.SigningError, ValueError) as error:
         raise CommandError(str(error)) from None
     _save(pair, certificate, key)
     return 0

@@ -13,16 +13,16 @@ import msgspec
 from proconsul.cli.children import exit_text, signals_forwarded, start
 from proconsul.cli.command import CLIENT_FLAGS, SERVER_FLAGS, Command, connect, err, out_bytes
 from proconsul.cli.errors import CommandError, UsageError
-from proconsul.cli.startup_retry import WAIT_FLAG, Patience
+from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
 from proconsul.config.goflags import Parsed, bool_flag, parse_bool, string_flag, strings_flag
 from proconsul.domain.golang.json import to_json
-from proconsul.domain.watches import Progress, Watch, WatchError, parse_watch
+from proconsul.domain.watches import WatchError, WatchPlan, WatchProgress, parse_watch
 from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.goduration import format_duration
 from proconsul.util.goquote import go_quote
 
 
-def _watch(parsed: Parsed) -> Watch:
+def _watch(parsed: Parsed) -> WatchPlan:
     params: dict[str, Any] = {
         name: parsed[name]
         for name in ("type", "key", "prefix", "service", "state", "name")
@@ -54,10 +54,10 @@ def _run(parsed: Parsed) -> int:
         raise UsageError("Watch type must be specified")
     watch = _watch(parsed)
     client = connect(parsed)
-    patience = Patience(parsed["wait"])
+    patience = StartupRetry(parsed["wait"])
     patience.call(client.node_name)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    progress = Progress(watch)
+    progress = WatchProgress(watch)
     try:
         while True:
             try:
@@ -78,7 +78,7 @@ def _run(parsed: Parsed) -> int:
         return 0
 
 
-def _report(watch: Watch, error: CommandError) -> None:
+def _report(watch: WatchPlan, error: CommandError) -> None:
     retry = format_duration(QUERY_RETRY_S)
     stamp = time.strftime("%Y-%m-%dT%H:%M:%S%z")
     err(

@@ -99,7 +99,7 @@ log = logging.getLogger("proconsul.server")
 FLOOD_S = 60.0
 """How often to look, in addition to every change of the LAN pool."""
 
-Join = Callable[[Sequence[str]], Awaitable[int]]
+PoolJoin = Callable[[Sequence[str]], Awaitable[int]]
 
 
 class LanServer(Struct, frozen=True):
@@ -123,7 +123,7 @@ def missing(lan: Iterable[LanServer], wan_alive: Collection[str], datacenter: st
     return out
 
 
-async def flood_join(addresses: Iterable[str], join: Join) -> int:
+async def flood_join(addresses: Iterable[str], join: PoolJoin) -> int:
     """Joins each address. The next round repeats failures. Returns how many succeeded."""
     joined = 0
     for address in addresses:

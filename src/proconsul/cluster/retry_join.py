@@ -19,7 +19,7 @@ FIRST_RETRY_S = 0.5
 GATEWAY_PORT_DEFAULT = 8443
 """The port of an entry in `primary_gateways` that names none."""
 
-Join = Callable[[Sequence[str]], Awaitable[int]]
+JoinFunction = Callable[[Sequence[str]], Awaitable[int]]
 
 
 class RetryJoinError(ProconsulError):
@@ -41,7 +41,7 @@ class Resolver(Protocol):
 async def retry_join(
     cluster: str,
     entries: Sequence[str],
-    join: Join,
+    join: JoinFunction,
     resolver: Resolver,
     *,
     interval_s: float,

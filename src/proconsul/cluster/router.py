@@ -26,7 +26,7 @@ REUSE_JITTER_FRACTION = 2
 NEW_CONNECTIONS_PER_S_PER_SERVER = 64
 """When all clients change servers, no server may get more new connections than this."""
 
-Ping = Callable[[ServerMeta], Awaitable[bool]]
+PingServer = Callable[[ServerMeta], Awaitable[bool]]
 
 
 class ServerList:
@@ -77,7 +77,7 @@ class ServerList:
         """Returns up to `SERVERS_MAX` servers, the one in use first. Others move up when these fail."""
         return list(islice(self._servers.values(), SERVERS_MAX))
 
-    async def rebalance(self, ping: Ping) -> None:
+    async def rebalance(self, ping: PingServer) -> None:
         """Shuffles the order, and puts a server first that responds."""
         order = self.all()
         self._rng.shuffle(order)
@@ -202,14 +202,14 @@ class Router:
         others = [name for name in self.datacenters() if name not in distances]
         return [name for name in measured if self.has_datacenter(name)] + others
 
-    async def rebalance(self, ping: Ping) -> None:
+    async def rebalance(self, ping: PingServer) -> None:
         """Shuffles every list."""
         for lists in list(self._areas.values()):
             for servers in list(lists.values()):
                 await servers.rebalance(ping)
                 await asyncio.sleep(0)  # pings may fail without suspending
 
-    async def rebalance_forever(self, ping: Ping, nodes: Callable[[], int]) -> None:
+    async def rebalance_forever(self, ping: PingServer, nodes: Callable[[], int]) -> None:
         """Shuffles at intervals that suit a cluster of `nodes()` nodes, until it is cancelled."""
         while True:
             servers = len(self.servers(self._local_datacenter))

@@ -7,8 +7,8 @@ from typing import Any, NamedTuple
 
 from proconsul.config.decode import Tree
 from proconsul.config.goflags import Flag, Parsed, bool_flag, int_flag, string_flag, strings_flag
-from proconsul.config.schema import ROOT, Kind
-from proconsul.config.sources import Source
+from proconsul.config.schema import ROOT, ValueKind
+from proconsul.config.sources import ConfigSource
 from proconsul.util.goduration import parse_duration
 
 # fmt: off
@@ -106,28 +106,28 @@ CONTROL_FLAGS: tuple[Flag, ...] = (
 class FlagSources(NamedTuple):
     """The command line as sources. Files override `lists`, and `values` overrides files."""
 
-    lists: Source
-    values: Source
+    lists: ConfigSource
+    values: ConfigSource
     fragments: tuple[str, ...]
 
 
-def _kind(key: str) -> Kind:
+def _kind(key: str) -> ValueKind:
     node: Any = ROOT
     for part in key.split("."):
         node = node[part]
-    assert isinstance(node, Kind)
+    assert isinstance(node, ValueKind)
     return node
 
 
 def _flag(name: str, key: str, usage: str) -> Flag:
     match _kind(key):
-        case Kind.BOOL:
+        case ValueKind.BOOL:
             return bool_flag(name, usage)
-        case Kind.INT:
+        case ValueKind.INT:
             return int_flag(name, usage)
-        case Kind.DURATION:
+        case ValueKind.DURATION:
             return Flag(name, usage, parse_duration, 0.0)
-        case Kind.STRS | Kind.STR_MAP:
+        case ValueKind.STRS | ValueKind.STR_MAP:
             return strings_flag(name, usage)
         case _:
             return string_flag(name, usage)
@@ -147,12 +147,12 @@ def flag_sources(parsed: Parsed) -> FlagSources:
             continue
         value = parsed.given[name]
         kind = _kind(key)
-        if kind is Kind.STR_MAP:
+        if kind is ValueKind.STR_MAP:
             value = dict(_pair(item) for item in value)
-        _put(lists if kind is Kind.STRS else values, key, value)
+        _put(lists if kind is ValueKind.STRS else values, key, value)
     return FlagSources(
-        Source("the command line", lists),
-        Source("the command line", values),
+        ConfigSource("the command line", lists),
+        ConfigSource("the command line", values),
         tuple(parsed["hcl"]),
     )
 

@@ -13,7 +13,7 @@ from proconsul.config import model
 from proconsul.domain import ca_config
 
 
-def build(tree: Mapping[str, Any], warnings: list[str]) -> model.AutoEncrypt:
+def build(tree: Mapping[str, Any], warnings: list[str]) -> model.AutoEncryptSection:
     """Returns the section's settings. Invalid IP addresses are omitted with a warning."""
     addresses = []
     for text in tree.get("ip_san", ()):
@@ -21,7 +21,7 @@ def build(tree: Mapping[str, Any], warnings: list[str]) -> model.AutoEncrypt:
             addresses.append(ipaddress.ip_address(text))
         except ValueError:
             warnings.append(f'Cannot parse ip "{text}" from AutoEncrypt.IPSAN')
-    return model.AutoEncrypt(
+    return model.AutoEncryptSection(
         tls=tree.get("tls", False),
         allow_tls=tree.get("allow_tls", False),
         dns_san=tuple(tree.get("dns_san", ())),

@@ -157,7 +157,7 @@ class Builder:
             limits=self._limits(),
             acl=self._acl(),
             autopilot=section(
-                model.Autopilot,
+                model.AutopilotSection,
                 get("autopilot").get,
                 server_health_interval_s=0.010 if self._dev else 2.0,
             ),
@@ -165,7 +165,7 @@ class Builder:
             http=self._http(),
             dns=self._dns(addresses),
             log=self._logging(),
-            cache=section(model.Cache, get("cache", {}).get),
+            cache=section(model.CacheSection, get("cache", {}).get),
             checks=self._checks(),
             service_definitions=tuple(
                 self._service({**registration, **tree}) for tree in get("services", ())
@@ -219,11 +219,11 @@ class Builder:
             )
         return replace(ports, **dict.fromkeys(given, -1))
 
-    def _join(self, addresses: AddressBuilder, suffix: str) -> model.Join:
+    def _join(self, addresses: AddressBuilder, suffix: str) -> model.JoinSection:
         get = self._m.get
         pool = "wan" if suffix else "lan"
         cidrs = f"serf_{pool}_allowed_cidrs"
-        return model.Join(
+        return model.JoinSection(
             start_join=addresses.expand_strings(f"start_join{suffix}"),
             retry_join=addresses.expand_strings(f"retry_join{suffix}"),
             retry_interval_s=get(f"retry_interval{suffix}"),
@@ -244,7 +244,7 @@ class Builder:
                 ) from None
         return tuple(out)
 
-    def _raft(self) -> model.Raft:
+    def _raft(self) -> model.RaftSection:
         get = self._m.get
         multiplier = get("performance.raft_multiplier")
         if not 1 <= multiplier <= MAX_RAFT_MULTIPLIER:
@@ -255,7 +255,7 @@ class Builder:
                 "Use 1 for fast machines, 5 (the default) for small ones",
             )
         base = DEV_RAFT_TIMEOUTS_S if self._dev else RAFT_TIMEOUTS_S
-        return model.Raft(
+        return model.RaftSection(
             election_timeout_s=base["election"] * multiplier,
             heartbeat_timeout_s=base["heartbeat"] * multiplier,
             leader_lease_timeout_s=base["leader_lease"] * multiplier,
@@ -330,7 +330,7 @@ class Builder:
             rpc_handshake_timeout_s=self._positive("limits.rpc_handshake_timeout"),
             rpc_rate=float(self._positive("limits.rpc_rate")),
             rpc_max_burst=self._positive("limits.rpc_max_burst"),
-            request_limits=model.RequestLimits(
+            request_limits=model.RequestLimitsSection(
                 mode=requests["mode"] or "disabled",
                 read_rate=float(requests["read_rate"]),
                 write_rate=float(requests["write_rate"]),

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from proconsul.config.errors import SettingError
-from proconsul.config.schema import CHECK, CHECK_ALIASES, Kind, ListOf, MapOf, Spec
+from proconsul.config.schema import CHECK, CHECK_ALIASES, ListOf, MapOf, Spec, ValueKind
 from proconsul.util.goduration import parse_duration
 
 Tree = dict[str, Any]
@@ -48,7 +48,7 @@ def _unknown_keys(
         elif isinstance(spec, MapOf):
             for each, item in value.items() if isinstance(value, Mapping) else ():
                 yield from _unknown_keys(item, spec.section, f"{path}{name}.{each}.")
-        elif not isinstance(spec, Kind):
+        elif not isinstance(spec, ValueKind):
             yield from _unknown_keys(value, spec, f"{path}{name}.")
 
 
@@ -84,7 +84,7 @@ def _value(value: Any, spec: Spec, source: str, path: str) -> Any:
     # As in Consul's decoder, a block in HCL may also be a list with one block
     if not isinstance(spec, ListOf) and spec not in _LISTS:
         value = value[0] if isinstance(value, list) and len(value) == 1 else value
-    if isinstance(spec, Kind):
+    if isinstance(spec, ValueKind):
         return _leaf(value, spec, source, path)
     if isinstance(spec, ListOf):
         items = [value] if isinstance(value, Mapping) else value
@@ -102,7 +102,7 @@ def _value(value: Any, spec: Spec, source: str, path: str) -> Any:
     return _block(value, spec, source, path + ".")
 
 
-_LISTS = (Kind.STRS, Kind.MAPS)
+_LISTS = (ValueKind.STRS, ValueKind.MAPS)
 
 
 def _block(value: Any, schema: Mapping[str, Any], source: str, path: str) -> Tree:
@@ -113,45 +113,45 @@ def _block(value: Any, schema: Mapping[str, Any], source: str, path: str) -> Tre
     return _section(value, schema, source, path)
 
 
-def _leaf(value: Any, kind: Kind, source: str, path: str) -> Any:
-    if kind is Kind.ANY:
+def _leaf(value: Any, kind: ValueKind, source: str, path: str) -> Any:
+    if kind is ValueKind.ANY:
         return value
     if kind in _SCALARS:
         types = _SCALARS[kind]
         if not isinstance(value, types) or (isinstance(value, bool) and bool not in types):
             raise _mismatch(path, kind.value, value, source)
-        return _integral(value, path, source) if kind is Kind.INT else value
-    if kind is Kind.DURATION:
+        return _integral(value, path, source) if kind is ValueKind.INT else value
+    if kind is ValueKind.DURATION:
         return _duration(value, source, path)
-    if kind is Kind.STRS:
+    if kind is ValueKind.STRS:
         if not isinstance(value, list) or not all(isinstance(v, str | None) for v in value):
             raise _mismatch(path, kind.value, value, source)
         return [v or "" for v in value]
-    if kind is Kind.MAPS:
+    if kind is ValueKind.MAPS:
         items = [value] if isinstance(value, Mapping) else value
         if not isinstance(items, list) or not all(isinstance(v, Mapping) for v in items):
             raise _mismatch(path, kind.value, value, source)
         return list(items)
     if not isinstance(value, Mapping):
         raise _mismatch(path, kind.value, value, source)
-    if kind is Kind.DURATION_MAP:
+    if kind is ValueKind.DURATION_MAP:
         return {k: _duration(v, source, f"{path}.{k}") for k, v in value.items()}
-    if kind is Kind.STR_MAP:
+    if kind is ValueKind.STR_MAP:
         # Programs that write JSON leave unset values as null, which Go reads as an empty string
         return {
-            k: "" if v is None else _value(v, Kind.STR, source, f"{path}.{k}")
+            k: "" if v is None else _value(v, ValueKind.STR, source, f"{path}.{k}")
             for k, v in value.items()
         }
-    if kind is Kind.STRS_MAP:
-        return {k: _leaf(v, Kind.STRS, source, f"{path}.{k}") for k, v in value.items()}
+    if kind is ValueKind.STRS_MAP:
+        return {k: _leaf(v, ValueKind.STRS, source, f"{path}.{k}") for k, v in value.items()}
     return dict(value)
 
 
-_SCALARS: dict[Kind, tuple[type, ...]] = {
-    Kind.STR: (str,),
-    Kind.BOOL: (bool,),
-    Kind.INT: (int, float),
-    Kind.FLOAT: (int, float),
+_SCALARS: dict[ValueKind, tuple[type, ...]] = {
+    ValueKind.STR: (str,),
+    ValueKind.BOOL: (bool,),
+    ValueKind.INT: (int, float),
+    ValueKind.FLOAT: (int, float),
 }
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from proconsul.config.decode import Tree
-from proconsul.config.sources import Source
+from proconsul.config.sources import ConfigSource
 from proconsul.domain.operator import DEFAULT_AUTOPILOT
 from proconsul.util import defaults
 
@@ -19,7 +19,7 @@ DEV_RAFT_TIMEOUTS_S = {"election": 0.052, "heartbeat": 0.035, "leader_lease": 0.
 MAX_RAFT_MULTIPLIER = 10
 
 
-def default_source() -> Source:
+def default_source() -> ConfigSource:
     """Returns the default settings of every agent."""
     gossip = {"gossip_nodes": 3, "retransmit_mult": 4}
     tree: Tree = {
@@ -118,10 +118,10 @@ def default_source() -> Source:
         },
         "telemetry": {"metrics_prefix": defaults.METRICS_PREFIX, "filter_default": True},
     }
-    return Source("", tree)
+    return ConfigSource("", tree)
 
 
-def dev_source() -> Source:
+def dev_source() -> ConfigSource:
     """Returns the settings with which -dev replaces some defaults."""
     gossip = {
         "gossip_interval": 0.1, "probe_interval": 0.1, "probe_timeout": 0.1, "suspicion_mult": 3,
@@ -138,4 +138,4 @@ def dev_source() -> Source:
         "performance": {"raft_multiplier": 1},
         "ports": {"grpc": defaults.GRPC_PORT},
     }
-    return Source("the defaults of -dev", tree)
+    return ConfigSource("the defaults of -dev", tree)

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from proconsul.config.errors import SettingError
-from proconsul.config.schema import CHECK, SERVICE, Kind, ListOf, MapOf
+from proconsul.config.schema import CHECK, SERVICE, ListOf, MapOf, ValueKind
 from proconsul.domain.definitions import CheckType, DefinitionError, validate_status
 from proconsul.domain.fields import declared_fields
 from proconsul.domain.golang.parse import GoDecodeError
@@ -108,13 +108,13 @@ def _go(
     for key, value in tree.items():
         spec = schema[key]
         name = names.get(key) or go_name(key)
-        if spec is Kind.DURATION:
+        if spec is ValueKind.DURATION:
             out[name] = format_duration_ns(round(value * 1e9))
         elif isinstance(spec, ListOf):
             out[name] = [_go_nested(item, spec.section) for item in value]
         elif isinstance(spec, MapOf):
             out[name] = {k: _go_nested(v, spec.section) for k, v in value.items()}
-        elif isinstance(spec, Kind):
+        elif isinstance(spec, ValueKind):
             out[name] = value
         else:
             out[name] = _go_nested(value, spec)

@@ -15,7 +15,7 @@ from proconsul.config.defaults import default_source, dev_source
 from proconsul.config.errors import SettingError
 from proconsul.config.merge import merge
 from proconsul.config.model import AgentConfig
-from proconsul.config.sources import Source, parse_text, read_paths
+from proconsul.config.sources import ConfigSource, parse_text, read_paths
 from proconsul.config.support import check_supported
 from proconsul.config.validate import validate
 
@@ -72,7 +72,7 @@ def load_parsed(
     warnings: list[str] = []
     flags = flag_sources(parsed)
     dev = parsed["dev"]
-    sources: list[Source] = [
+    sources: list[ConfigSource] = [
         default_source(),
         *([dev_source()] if dev else ()),
         flags.lists,

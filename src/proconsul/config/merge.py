@@ -11,7 +11,7 @@ from typing import Any
 
 from proconsul.config.decode import Tree
 from proconsul.config.schema import ROOT
-from proconsul.config.sources import Source
+from proconsul.config.sources import ConfigSource
 
 
 class Merged:
@@ -37,7 +37,7 @@ class Merged:
         below = [v for k, v in self._origins.items() if k.startswith((path + ".", path + "["))]
         return below[-1] if below else ""
 
-    def add(self, source: Source) -> None:
+    def add(self, source: ConfigSource) -> None:
         """Merges another source, which overrides earlier ones."""
         tree = dict(source.tree)
         for single, plural in (("check", "checks"), ("service", "services")):
@@ -65,7 +65,7 @@ class Merged:
                 self._origins[path + key] = source
 
 
-def merge(sources: Iterable[Source]) -> Merged:
+def merge(sources: Iterable[ConfigSource]) -> Merged:
     """Merges sources in the given order."""
     merged = Merged()
     for source in sources:

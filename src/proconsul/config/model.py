@@ -119,7 +119,7 @@ class Tls(Section, frozen=True):
         return self.verify_incoming or self.verify_incoming_https
 
 
-class AutoEncrypt(Section, frozen=True):
+class AutoEncryptSection(Section, frozen=True):
     """Clients with `tls` get their certificates from servers with `allow_tls`."""
 
     tls: bool = False
@@ -139,7 +139,7 @@ class Connect(Section, frozen=True):
     """The keys have Go's names (`PrivateKey`, `LeafCertTTL`, ...)."""
 
 
-class Join(Section, frozen=True):
+class JoinSection(Section, frozen=True):
     """How the agent finds the members of a pool. There is one for the LAN and one for the WAN."""
 
     start_join: tuple[str, ...]
@@ -153,7 +153,7 @@ class Join(Section, frozen=True):
     allowed_cidrs: tuple[str, ...]
 
 
-class Raft(Section, frozen=True):
+class RaftSection(Section, frozen=True):
     """Raft's settings. The times are already multiplied by `performance.raft_multiplier`."""
 
     election_timeout_s: float
@@ -166,7 +166,7 @@ class Raft(Section, frozen=True):
     pre_vote: bool
 
 
-class Autopilot(Section, frozen=True):
+class AutopilotSection(Section, frozen=True):
     cleanup_dead_servers: bool
     last_contact_threshold_s: float
     max_trailing_logs: int
@@ -175,7 +175,7 @@ class Autopilot(Section, frozen=True):
     server_health_interval_s: float
 
 
-class RequestLimits(Section, frozen=True):
+class RequestLimitsSection(Section, frozen=True):
     """How many requests a server handles per second. A negative rate means no limit."""
 
     mode: str
@@ -196,7 +196,7 @@ class Limits(Section, frozen=True):
     """How many connections one client may have to a server's RPC port."""
     kv_max_value_size: int
     txn_max_req_len: int
-    request_limits: RequestLimits
+    request_limits: RequestLimitsSection
 
 
 class AclTokens(Section, frozen=True):
@@ -297,7 +297,7 @@ class Logging(Section, frozen=True):
     """Empty unless `enable_syslog` is set."""
 
 
-class Cache(Section, frozen=True):
+class CacheSection(Section, frozen=True):
     """`cache`: how often one entry in the agent's cache may be fetched."""
 
     entry_fetch_rate: float | None
@@ -330,7 +330,7 @@ class AgentConfig(Section, frozen=True, kw_only=True):
     """In the primary datacenter, it is the same as `datacenter`."""
     server: bool
     addresses: Addresses
-    raft: Raft
+    raft: RaftSection
     gossip_lan: GossipTuning
     gossip_wan: GossipTuning
     ports: Ports
@@ -344,12 +344,12 @@ class AgentConfig(Section, frozen=True, kw_only=True):
     bootstrap_expect: int
     """How many servers to wait for. 1 has already been converted to `bootstrap`."""
     primary_gateways: tuple[str, ...]
-    """Addresses of the primary's gateways, in the same forms as `Join.retry_join`."""
+    """Addresses of the primary's gateways, in the same forms as `JoinSection.retry_join`."""
     primary_gateways_interval_s: float
     federation_state_prune_interval_s: float
     """How often the primary checks for federation states of datacenters that have left."""
-    join_lan: Join
-    join_wan: Join
+    join_lan: JoinSection
+    join_wan: JoinSection
     rejoin_after_leave: bool
     leave_on_terminate: bool
     skip_leave_on_interrupt: bool
@@ -384,15 +384,15 @@ class AgentConfig(Section, frozen=True, kw_only=True):
     """TLS for the HTTPS and gRPC ports. Unless they have their own settings, they use the same files."""
     encrypt: Encryption
     connect: Connect
-    auto_encrypt: AutoEncrypt
+    auto_encrypt: AutoEncryptSection
     limits: Limits
     acl: Acl
-    autopilot: Autopilot
+    autopilot: AutopilotSection
     telemetry: Telemetry
     http: Http
     dns: Dns
     log: Logging
-    cache: Cache
+    cache: CacheSection
     checks: Checks
     service_definitions: tuple[Mapping[str, Any], ...]
     """Each is a body of `PUT /v1/agent/service/register`, with Go's names and durations like "10s"."""

@@ -19,7 +19,7 @@ from proconsul.domain.fields import Tag, untagged
 from proconsul.domain.later_fields import UNSUPPORTED, WITHOUT_EFFECT
 
 
-class Kind(Enum):
+class ValueKind(Enum):
     """The type of a value. As in Consul's decoder, a string is not accepted for a number."""
 
     STR = "string"
@@ -49,25 +49,31 @@ class MapOf(Struct, frozen=True):
     section: Mapping[str, Any]
 
 
-Spec = Kind | ListOf | MapOf | Mapping[str, Any]
+Spec = ValueKind | ListOf | MapOf | Mapping[str, Any]
 
-_S, _B, _I, _F, _D = Kind.STR, Kind.BOOL, Kind.INT, Kind.FLOAT, Kind.DURATION
-_L = Kind.STRS
+_S, _B, _I, _F, _D = (
+    ValueKind.STR,
+    ValueKind.BOOL,
+    ValueKind.INT,
+    ValueKind.FLOAT,
+    ValueKind.DURATION,
+)
+_L = ValueKind.STRS
 
 
-def _keys(kind: Kind, names: str) -> dict[str, Spec]:
+def _keys(kind: ValueKind, names: str) -> dict[str, Spec]:
     return dict.fromkeys(names.split(), kind)
 
 
-_KIND_OF_TYPE: dict[Any, Kind] = {
+_KIND_OF_TYPE: dict[Any, ValueKind] = {
     str: _S,
     bool: _B,
     int: _I,
     float: _F,
     list[str]: _L,
-    dict[str, str]: Kind.STR_MAP,
-    dict[str, list[str]]: Kind.STRS_MAP,
-    dict[str, Any]: Kind.MAP,
+    dict[str, str]: ValueKind.STR_MAP,
+    dict[str, list[str]]: ValueKind.STRS_MAP,
+    dict[str, Any]: ValueKind.MAP,
 }
 
 
@@ -116,7 +122,7 @@ def _service_section(*, is_sidecar: bool = False) -> dict[str, Spec]:
         section: Any = service
         for name in parents:
             section = section[name].section if isinstance(section[name], ListOf) else section[name]
-        section[key] = Kind.ANY
+        section[key] = ValueKind.ANY
     if is_sidecar:
         del service["connect"]["sidecar_service"]
     else:
@@ -155,7 +161,7 @@ SECTIONS: dict[str, Spec] = {
         "tokens": {
             **_keys(_S, "master replication agent_master default agent"),
             **_keys(_S, "initial_management agent_recovery config_file_service_registration dns"),
-            "managed_service_provider": Kind.MAPS,
+            "managed_service_provider": ValueKind.MAPS,
         },
     },
     "addresses": _keys(_S, "dns http https grpc grpc_tls"),
@@ -170,7 +176,7 @@ SECTIONS: dict[str, Spec] = {
     "connect": {
         **_keys(_B, "enabled enable_mesh_gateway_wan_federation"),
         "ca_provider": _S,
-        "ca_config": Kind.MAP,
+        "ca_config": ValueKind.MAP,
     },
     "dns_config": {
         **_keys(_B, "allow_stale disable_compression enable_truncate only_passing use_cache"),
@@ -178,14 +184,14 @@ SECTIONS: dict[str, Spec] = {
         **_keys(_I, "a_record_limit udp_answer_limit"),
         **_keys(_D, "max_stale node_ttl recursor_timeout cache_max_age"),
         "recursor_strategy": _S,
-        "service_ttl": Kind.DURATION_MAP,
+        "service_ttl": ValueKind.DURATION_MAP,
         "soa": _keys(_I, "refresh retry expire min_ttl"),
     },
     "gossip_lan": _GOSSIP,
     "gossip_wan": _GOSSIP,
     "http_config": {
         **_keys(_L, "block_endpoints allow_write_http_from"),
-        "response_headers": Kind.STR_MAP,
+        "response_headers": ValueKind.STR_MAP,
         "use_cache": _B,
         "max_header_bytes": _I,
     },
@@ -234,7 +240,7 @@ SECTIONS: dict[str, Spec] = {
             "add_headers": ListOf({"name": _S, "value": _S}),
             "path_allowlist": _L,
         },
-        "dashboard_url_templates": Kind.STR_MAP,
+        "dashboard_url_templates": ValueKind.STR_MAP,
     },
     "unix_sockets": _keys(_S, "group mode user"),
     "xds": {"update_max_per_second": _F},
@@ -246,7 +252,7 @@ FIXED: dict[str, Spec] = {
     **_keys(_I, "segment_limit segment_name_limit"),
     "sync_coordinate_interval_min": _D,
     "sync_coordinate_rate_target": _F,
-    "consul": Kind.MAP,
+    "consul": ValueKind.MAP,
 }
 """Keys that Consul reads, but replaces by its own values."""
 
@@ -293,16 +299,16 @@ ROOT: dict[str, Spec] = {
         "recursors primary_gateways retry_join retry_join_wan serf_lan_allowed_cidrs"
         " serf_wan_allowed_cidrs start_join start_join_wan experiments",
     ),
-    **_keys(Kind.STR_MAP, "node_meta tagged_addresses cloud locality"),
+    **_keys(ValueKind.STR_MAP, "node_meta tagged_addresses cloud locality"),
     # These blocks may be repeated, which Consul refuses
     "check": ListOf(CHECK),
     "checks": ListOf(CHECK),
     "service": ListOf(SERVICE),
     "services": ListOf(SERVICE),
-    "watches": Kind.MAPS,
-    "segments": Kind.MAPS,
-    "audit": Kind.MAP,
-    "auto_config": Kind.MAP,
-    "snapshot_agent": Kind.MAP,
-    "config_entries": {"bootstrap": Kind.MAPS},
+    "watches": ValueKind.MAPS,
+    "segments": ValueKind.MAPS,
+    "audit": ValueKind.MAP,
+    "auto_config": ValueKind.MAP,
+    "snapshot_agent": ValueKind.MAP,
+    "config_entries": {"bootstrap": ValueKind.MAPS},
 }

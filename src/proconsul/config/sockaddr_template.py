@@ -40,11 +40,11 @@ _TOKEN = re.compile(
 _BLOCKS = ("range", "with", "if")
 
 
-Field: TypeAlias = Callable[[Any, str], Any]
+TemplateField: TypeAlias = Callable[[Any, str], Any]
 """Returns the field `.NAME` of a value. Raises `ValueError`."""
 
 
-def render(text: str, dot: Any, functions: Mapping[str, Function], field: Field) -> str:
+def render(text: str, dot: Any, functions: Mapping[str, Function], field: TemplateField) -> str:
     """Returns the text with its templates replaced. Raises `ValueError`."""
     parser = _Parser(_chunks(text), functions, field)
     template, end = parser.parts()
@@ -77,7 +77,7 @@ class _Parser:
         self,
         chunks: Iterator[tuple[str, str | None]],
         functions: Mapping[str, Function],
-        field: Field,
+        field: TemplateField,
     ) -> None:
         self._chunks, self._functions, self._field = chunks, functions, field
         self._tokens: list[tuple[str, str]] = []

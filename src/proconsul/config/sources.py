@@ -17,7 +17,7 @@ from msgspec import Struct
 from proconsul.config.decode import Tree, decode
 from proconsul.config.errors import SettingError
 from proconsul.config.schema import ROOT
-from proconsul.wire.hcl import HclError, Items, Kind, Literal, Node, Token, Values, parse
+from proconsul.wire.hcl import HclError, HclNode, Items, Literal, Token, TokenKind, Values, parse
 
 MAX_FILE_BYTES = 16 * 1024 * 1024
 """No configuration is larger. A larger file is probably a device or a log."""
@@ -27,16 +27,16 @@ _LAST_COMMA = re.compile(r'("(?:[^"\\]|\\.)*+")|,(?=\s*[}\]])')
 """Group 1 is a string, which must not be changed."""
 
 
-class Source(Struct, frozen=True):
+class ConfigSource(Struct, frozen=True):
     """A parsed and checked source of settings."""
 
     name: str
     tree: Tree
 
 
-def parse_text(text: str, format_: str, name: str) -> Source:
+def parse_text(text: str, format_: str, name: str) -> ConfigSource:
     """Parses HCL or JSON. `name` is used in errors. Raises SettingError."""
-    return Source(name, decode(parse_object(text, format_, name), ROOT, name))
+    return ConfigSource(name, decode(parse_object(text, format_, name), ROOT, name))
 
 
 def parse_object(text: str, format_: str, name: str) -> dict[str, Any]:
@@ -80,7 +80,7 @@ def _object(items: Items) -> dict[str, object]:
     return out
 
 
-def _plain(node: Node) -> object:
+def _plain(node: HclNode) -> object:
     match node:
         case Items():
             return _object(node)
@@ -92,11 +92,11 @@ def _plain(node: Node) -> object:
 
 def _scalar(token: Token) -> object:
     match token.kind:
-        case Kind.BOOL:
+        case TokenKind.BOOL:
             return token.value == "true"
-        case Kind.FLOAT:
+        case TokenKind.FLOAT:
             return float(token.value)
-        case Kind.NUMBER:
+        case TokenKind.NUMBER:
             digits = token.value.removeprefix("-")
             octal = len(digits) > 1 and digits.isdigit() and digits.startswith("0")
             return int(token.value, 8 if octal else 0)
@@ -108,9 +108,9 @@ def _listed(value: object) -> list[object]:
     return value if isinstance(value, list) else [value]
 
 
-def read_paths(paths: Iterable[str], format_: str, warnings: list[str]) -> list[Source]:
+def read_paths(paths: Iterable[str], format_: str, warnings: list[str]) -> list[ConfigSource]:
     """Reads files and directories in the given order. With `format_` "", the file's extension decides."""
-    sources: list[Source] = []
+    sources: list[ConfigSource] = []
     for given in paths:
         path = Path(given)
         try:

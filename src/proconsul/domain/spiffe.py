@@ -34,7 +34,7 @@ class SpiffeError(DomainError):
     """The URI is not an ID of the mesh. The text is Consul's."""
 
 
-class ServiceId(Struct, frozen=True):
+class SpiffeServiceId(Struct, frozen=True):
     """A service in a datacenter. `host` is the trust domain."""
 
     host: str
@@ -91,10 +91,10 @@ class SigningId(Struct, frozen=True):
         """Returns True if this CA may sign the ID: its own, or that of a service in its trust domain."""
         if isinstance(other, SigningId):
             return other.uri == self.uri
-        return isinstance(other, ServiceId) and other.host.lower() == self.host
+        return isinstance(other, SpiffeServiceId) and other.host.lower() == self.host
 
 
-def reads_back(identity: ServiceId | AgentId) -> bool:
+def reads_back(identity: SpiffeServiceId | AgentId) -> bool:
     """Returns True if parsing the ID's URI returns the same ID. Names with a slash would change it."""
     try:
         return parse(identity.uri) == identity
@@ -102,7 +102,7 @@ def reads_back(identity: ServiceId | AgentId) -> bool:
         return False
 
 
-SpiffeId: TypeAlias = ServiceId | AgentId | SigningId
+SpiffeId: TypeAlias = SpiffeServiceId | AgentId | SigningId
 
 
 def parse(uri: str) -> SpiffeId:
@@ -121,7 +121,7 @@ def parse(uri: str) -> SpiffeId:
         raise SpiffeError("SPIFFE ID must have 'spiffe' scheme")
     if match := _SERVICE.fullmatch(parts.path):
         namespace, datacenter, service = map(unquote, match.groups())
-        return ServiceId(parts.netloc, namespace, datacenter, service)
+        return SpiffeServiceId(parts.netloc, namespace, datacenter, service)
     if match := _AGENT.fullmatch(parts.path):
         datacenter, agent = map(unquote, match.groups())
         return AgentId(parts.netloc, datacenter, agent)

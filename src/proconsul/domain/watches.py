@@ -26,7 +26,7 @@ def _same(value: Any) -> Any:
 
 
 @dataclass(frozen=True, slots=True)
-class Watch:
+class WatchPlan:
     """One parsed watch."""
 
     type: str
@@ -42,10 +42,10 @@ class Watch:
     """Parameters that were excluded from parsing."""
 
 
-class Progress:
+class WatchProgress:
     """The progress of one watch. Send the request from `query`, then pass its response to `news`."""
 
-    def __init__(self, watch: Watch, *, old_events: bool = True) -> None:
+    def __init__(self, watch: WatchPlan, *, old_events: bool = True) -> None:
         """Without `old_events`, events from before the first request are ignored."""
         self.watch = watch
         self._old_events = old_events
@@ -100,7 +100,7 @@ class Progress:
         return True, events
 
 
-def parse_watch(params: Mapping[str, Any], excepted: tuple[str, ...] = ()) -> Watch:
+def parse_watch(params: Mapping[str, Any], excepted: tuple[str, ...] = ()) -> WatchPlan:
     """Parses a watch. Raises `WatchError`."""
     given = _Parameters(dict(params))
     datacenter, token, kind = (given.string(name) for name in ("datacenter", "token", "type"))
@@ -123,7 +123,7 @@ def parse_watch(params: Mapping[str, Any], excepted: tuple[str, ...] = ()) -> Wa
             rest[name] = given.params.pop(name)
     if given.params:
         raise WatchError(f"Invalid parameters: [{' '.join(sorted(given.params))}]")
-    return Watch(kind, path, query, form, by_hash, datacenter, token, rest)
+    return WatchPlan(kind, path, query, form, by_hash, datacenter, token, rest)
 
 
 class _Parameters:

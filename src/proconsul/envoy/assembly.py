@@ -16,14 +16,14 @@ from weakref import WeakValueDictionary
 
 from proconsul.envoy.resources import (
     RESOURCE_BYTES_MAX,
-    Resource,
     ResourceSet,
     ResourceTooLargeError,
+    XdsResource,
 )
 
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
-Part: TypeAlias = Iterable[Resource]
+Part: TypeAlias = Iterable[XdsResource]
 
 
 @dataclass(slots=True, weakref_slot=True)
@@ -47,7 +47,7 @@ class Assembly:
         self._previous: dict[Hashable, _Result] = {}
         self.parts: dict[Hashable, _Result] = {}
         """By the function and the name of each part."""
-        self.resources: list[Resource] = []
+        self.resources: list[XdsResource] = []
         """The resources so far. Of two with the same type and name, the first stays."""
         self.problems: list[str] = []
 

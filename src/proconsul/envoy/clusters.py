@@ -21,8 +21,8 @@ from envoy.extensions.upstreams.http.v3 import http_protocol_options_pb2
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.wrappers_pb2 import BoolValue, UInt32Value
 
-from proconsul.envoy.endpoints import Endpoint, Priority, assignment
-from proconsul.envoy.resources import FROM_AGENT, Resource, pack
+from proconsul.envoy.endpoints import ClusterEndpoint, Priority, assignment
+from proconsul.envoy.resources import FROM_AGENT, XdsResource, pack
 
 CONNECT_TIMEOUT_S = 5.0
 """Consul's default."""
@@ -120,7 +120,7 @@ def use_http2(cluster: Any, **settings: Any) -> None:
 
 def with_endpoints(
     cluster: Any, priorities: tuple[Priority, ...], *, is_dns_logical: bool = False
-) -> list[Resource]:
+) -> list[XdsResource]:
     """Returns the cluster, and then its endpoints.
 
     The endpoints are a resource of their own (EDS), which takes addresses only. If one of them has a host
@@ -132,18 +132,18 @@ def with_endpoints(
         if is_dns_logical and [len(priority.endpoints) for priority in priorities] == [1]:
             cluster.type = cluster_pb2.Cluster.LOGICAL_DNS
         cluster.load_assignment.MergeFromString(endpoints.body)
-        return [Resource.of(cluster.name, cluster)]
+        return [XdsResource.of(cluster.name, cluster)]
     cluster.type = cluster_pb2.Cluster.EDS
     source = config_source_pb2.ConfigSource(
         **FROM_AGENT, initial_fetch_timeout=duration(ENDPOINTS_WAIT_S)
     )
     cluster.eds_cluster_config.eds_config.CopyFrom(source)
-    return [Resource.of(cluster.name, cluster), endpoints]
+    return [XdsResource.of(cluster.name, cluster), endpoints]
 
 
 def local_cluster(
-    name: str, endpoint: Endpoint, connect_timeout_s: float, protocol: str
-) -> Resource:
+    name: str, endpoint: ClusterEndpoint, connect_timeout_s: float, protocol: str
+) -> XdsResource:
     """Returns the cluster for a port of a sidecar's own application."""
     cluster = new_cluster(name, connect_timeout_s, protocol)
     cluster.ClearField("outlier_detection")
@@ -151,7 +151,7 @@ def local_cluster(
     cluster.load_assignment.MergeFromString(endpoints.body)
     if has_name:
         _resolve_by_dns(cluster)
-    return Resource.of(name, cluster)
+    return XdsResource.of(name, cluster)
 
 
 def _resolve_by_dns(cluster: cluster_pb2.Cluster) -> None:

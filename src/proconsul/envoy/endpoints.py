@@ -10,7 +10,7 @@ from envoy.config.core.v3.health_check_pb2 import HEALTHY, UNHEALTHY
 from envoy.config.endpoint.v3 import endpoint_components_pb2, endpoint_pb2
 from msgspec import Struct
 
-from proconsul.envoy.resources import Resource
+from proconsul.envoy.resources import XdsResource
 from proconsul.util.address import is_ip
 
 WEIGHT_MAX = 128
@@ -19,7 +19,7 @@ OVERPROVISIONING_PERCENT = 1_000_000
 _HOST = re.compile(r"[\w.:-]{1,253}", re.ASCII)
 
 
-class Endpoint(Struct, frozen=True, order=True, gc=False):
+class ClusterEndpoint(Struct, frozen=True, order=True, gc=False):
     """One address behind a cluster. `host` is an IP literal or a host name."""
 
     host: str
@@ -31,12 +31,12 @@ class Endpoint(Struct, frozen=True, order=True, gc=False):
 class Priority(Struct, frozen=True):
     """Endpoints that get traffic only if no earlier priority has a healthy one."""
 
-    endpoints: tuple[Endpoint, ...]
+    endpoints: tuple[ClusterEndpoint, ...]
     datacenter: str = ""
 
 
 @lru_cache(maxsize=32)  # the proxies of one agent often have the same upstreams
-def assignment(cluster: str, priorities: tuple[Priority, ...]) -> tuple[Resource, bool]:
+def assignment(cluster: str, priorities: tuple[Priority, ...]) -> tuple[XdsResource, bool]:
     """Returns the endpoints of a cluster, and whether one of them has a host name.
 
     Envoy accepts an address only once in a cluster. It stays in the first priority in which it is healthy.
@@ -57,12 +57,12 @@ def assignment(cluster: str, priorities: tuple[Priority, ...]) -> tuple[Resource
         weight.value = min(max(endpoint.weight, 1), WEIGHT_MAX)
         members[number].append(member)
         has_names = has_names or not is_ip(endpoint.host)
-    return Resource.of(cluster, message), has_names
+    return XdsResource.of(cluster, message), has_names
 
 
-def _distinct(priorities: Iterable[Priority]) -> Iterable[tuple[int, Endpoint]]:
+def _distinct(priorities: Iterable[Priority]) -> Iterable[tuple[int, ClusterEndpoint]]:
     """Leaves out duplicates, and endpoints without a usable address, for which Envoy would reject all."""
-    found: dict[tuple[str, int], tuple[int, Endpoint]] = {}
+    found: dict[tuple[str, int], tuple[int, ClusterEndpoint]] = {}
     for number, priority in enumerate(priorities):
         for endpoint in sorted(filter(_is_usable, priority.endpoints)):
             earlier = found.get((endpoint.host, endpoint.port))
@@ -71,5 +71,5 @@ def _distinct(priorities: Iterable[Priority]) -> Iterable[tuple[int, Endpoint]]:
     return found.values()
 
 
-def _is_usable(endpoint: Endpoint) -> bool:
+def _is_usable(endpoint: ClusterEndpoint) -> bool:
     return _HOST.fullmatch(endpoint.host) is not None and 0 < endpoint.port < 65536

@@ -20,7 +20,7 @@ from envoy.extensions.filters.network.http_connection_manager.v3 import (
 from proconsul.envoy.clusters import duration
 from proconsul.envoy.listeners import network_filter
 from proconsul.envoy.names import UNREACHED_HEADER, stat_prefix
-from proconsul.envoy.resources import FROM_AGENT, Resource, pack
+from proconsul.envoy.resources import FROM_AGENT, XdsResource, pack
 
 RBAC_FILTER = "envoy.filters.http.rbac"
 
@@ -65,6 +65,6 @@ def single_route(cluster: str, timeout_s: float, path: str = "") -> Any:
     return host
 
 
-def routes_resource(name: str, hosts: Iterable[Any]) -> Resource:
+def routes_resource(name: str, hosts: Iterable[Any]) -> XdsResource:
     """Returns the routes of a listener, which consist of virtual hosts."""
-    return Resource.of(name, route_pb2.RouteConfiguration(name=name, virtual_hosts=hosts))
+    return XdsResource.of(name, route_pb2.RouteConfiguration(name=name, virtual_hosts=hosts))

@@ -27,8 +27,8 @@ from proconsul.envoy.names import source_hint, stat_prefix
 from proconsul.envoy.rbac import ServiceAccess, allowed_identities, rules
 from proconsul.envoy.resources import (
     RESOURCE_BYTES_MAX,
-    Resource,
     ResourceTooLargeError,
+    XdsResource,
     digest_of,
     encode,
     pack,
@@ -138,7 +138,7 @@ def _sources_by_hint(access: ServiceAccess) -> dict[str, list[str]]:
 
 def _chains(
     inbound: Inbound, allowed: bytes, guards: list[_Guard]
-) -> tuple[list[bytes], list[Resource]]:
+) -> tuple[list[bytes], list[XdsResource]]:
     """Returns the chains, or only the first if all are too large, and the routes. Raises
     `ResourceTooLargeError`."""
     if len(allowed) > inbound.bytes_max:
@@ -173,7 +173,7 @@ def _chain(inbound: Inbound, guard: _Guard, proxy: Any) -> bytes:
     return encode(chain)
 
 
-def _guarded_routes(inbound: Inbound, allowed: bytes) -> Resource:
+def _guarded_routes(inbound: Inbound, allowed: bytes) -> XdsResource:
     """The rules are in the routes, where a change applies to the next request of every connection."""
     host = single_route(inbound.cluster, inbound.request_timeout_s)
     guard = http_rbac_pb2.RBACPerRoute(rbac={"rules": RBAC.FromString(allowed)})

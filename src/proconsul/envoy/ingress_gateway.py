@@ -19,7 +19,7 @@ from proconsul.envoy.assembly import Assembly, Part
 from proconsul.envoy.clusters import alpn_of
 from proconsul.envoy.http import http_filter, routes_resource
 from proconsul.envoy.listeners import Bind, new_listener, upstream_tcp_filter
-from proconsul.envoy.resources import Resource, ResourceSet, encode
+from proconsul.envoy.resources import ResourceSet, XdsResource, encode
 from proconsul.envoy.routes import virtual_host
 from proconsul.envoy.upstreams import ResolvedUpstream, add_clusters
 
@@ -75,7 +75,7 @@ def _listeners(
     for address in addresses:
         listener = new_listener(Bind(name, address, link.port), "OUTBOUND")
         listener.filter_chains.add(filters=[proxy], transport_socket=socket)
-        yield Resource.of(listener.name, listener)
+        yield XdsResource.of(listener.name, listener)
 
 
 def _add_hosts(assembly: Assembly, services: _Services) -> list[bytes]:

@@ -20,7 +20,7 @@ from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.envoy.assembly import Part
 from proconsul.envoy.clusters import BUFFER_BYTES_MAX, dead_peer_options, duration, socket_address
 from proconsul.envoy.names import entry_cluster, stat_prefix
-from proconsul.envoy.resources import Resource, pack
+from proconsul.envoy.resources import XdsResource, pack
 from proconsul.util.address import is_ip
 
 REPEATED_BYTES_MAX = 16 << 20
@@ -100,7 +100,7 @@ def gateway_listeners(binds: Iterable[Bind], kind: str, chains: Sequence[bytes])
         refusal = listener.default_filter_chain  # it also makes a listener without chains valid
         refusal.name = "refused"
         refusal.filters.append(network_filter("direct_response", direct_response_pb2.Config()))
-        yield Resource.of(listener.name, listener)
+        yield XdsResource.of(listener.name, listener)
 
 
 def network_filter(name: str, settings: Any) -> Any:

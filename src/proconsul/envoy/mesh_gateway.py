@@ -17,7 +17,7 @@ from msgspec import Struct
 
 from proconsul.envoy import clusters, listeners
 from proconsul.envoy.assembly import Assembly, Part
-from proconsul.envoy.endpoints import Endpoint, Priority
+from proconsul.envoy.endpoints import ClusterEndpoint, Priority
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.names import SHADOWED, datacenter_sni, is_valid_sni, server_sni, service_sni
 from proconsul.envoy.resources import (
@@ -38,8 +38,8 @@ class RemoteDatacenter:
     """
 
     name: str
-    gateways: tuple[Endpoint, ...]
-    server_gateways: tuple[Endpoint, ...]
+    gateways: tuple[ClusterEndpoint, ...]
+    server_gateways: tuple[ClusterEndpoint, ...]
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -47,14 +47,14 @@ class LocalServer:
     """A Consul server of the gateway's own datacenter, by its LAN address."""
 
     node: str
-    endpoint: Endpoint
+    endpoint: ClusterEndpoint
 
 
 class LocalService(Struct, frozen=True):
     """The connect-capable instances of a service of the gateway's own datacenter."""
 
     name: str
-    endpoints: tuple[Endpoint, ...]
+    endpoints: tuple[ClusterEndpoint, ...]
     subset: str = ""
     connect_timeout_s: float = 0.0
     """The timeout of the service's resolver. If it is 0, the gateway's timeout applies."""
@@ -86,7 +86,7 @@ class _Route:
 
     cluster: str
     server_names: tuple[str, ...]
-    endpoints: tuple[Endpoint, ...]
+    endpoints: tuple[ClusterEndpoint, ...]
     connect_timeout_s: float
     for_servers: bool = True
 
@@ -148,7 +148,9 @@ def _cluster(route: _Route, is_dns_logical: bool) -> Part:
     return clusters.with_endpoints(cluster, priorities, is_dns_logical=is_dns_logical)
 
 
-def _service_cluster(name: str, endpoints: tuple[Endpoint, ...], connect_timeout_s: float) -> Part:
+def _service_cluster(
+    name: str, endpoints: tuple[ClusterEndpoint, ...], connect_timeout_s: float
+) -> Part:
     if is_valid_sni(name):
         cluster = clusters.new_cluster(name, connect_timeout_s)
         yield from clusters.with_endpoints(cluster, (Priority(endpoints),))

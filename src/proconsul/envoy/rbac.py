@@ -17,7 +17,7 @@ from msgspec import Struct
 from proconsul.domain.intention import ALLOW, WILDCARD, Intention
 from proconsul.domain.intention_permissions import IntentionHTTPPermission, IntentionPermission
 from proconsul.domain.mesh_rules import Grant, grant_of
-from proconsul.domain.spiffe import DEFAULT_NAMESPACE, ServiceId
+from proconsul.domain.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
 from proconsul.envoy.paths import path_conditions
 from proconsul.envoy.resources import (
     RESOURCE_BYTES_MAX,
@@ -131,7 +131,7 @@ def _suffix(name: str) -> str:
 
 def _in_uri(name: str) -> str:
     """Returns a service's name as its SPIFFE ID spells it."""
-    return ServiceId("", DEFAULT_NAMESPACE, "", name).uri.partition("/svc/")[2]
+    return SpiffeServiceId("", DEFAULT_NAMESPACE, "", name).uri.partition("/svc/")[2]
 
 
 def _principal(**pattern: str) -> Any:

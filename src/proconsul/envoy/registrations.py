@@ -14,7 +14,7 @@ from proconsul.domain.catalog import (
     NodeService,
 )
 from proconsul.domain.mesh_rules import health_of
-from proconsul.envoy.endpoints import Endpoint
+from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.settings import Settings
 from proconsul.util.address import is_ip
@@ -24,15 +24,17 @@ ANY_ADDRESS = "0.0.0.0"  # an address to listen on, as in the reference
 
 def endpoints_of(
     nodes: Iterable[CheckServiceNode], *, wan: bool, only_passing: bool = False
-) -> tuple[Endpoint, ...]:
+) -> tuple[ClusterEndpoint, ...]:
     """Returns the addresses of instances, sorted and without duplicates."""
     return tuple(sorted({endpoint_of(node, wan=wan, only_passing=only_passing) for node in nodes}))
 
 
-def endpoint_of(node: CheckServiceNode, *, wan: bool, only_passing: bool = False) -> Endpoint:
+def endpoint_of(
+    node: CheckServiceNode, *, wan: bool, only_passing: bool = False
+) -> ClusterEndpoint:
     """Returns an instance's address for callers in its datacenter, or for those elsewhere (`wan`)."""
     host, port = node.best_address(wan=wan)
-    return Endpoint(host, port, *health_of(node, only_passing=only_passing))
+    return ClusterEndpoint(host, port, *health_of(node, only_passing=only_passing))
 
 
 def binds_of(gateway: NodeService) -> tuple[Bind, ...]:

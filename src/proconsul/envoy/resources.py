@@ -44,7 +44,7 @@ FROM_AGENT: Mapping[str, Any] = {"ads": {}, "resource_api_version": "V3"}
 
 
 @dataclass(frozen=True, slots=True)
-class Resource:
+class XdsResource:
     """One resource: `body` is the serialised message, `version` a hash of it."""
 
     type_url: str
@@ -53,7 +53,7 @@ class Resource:
     body: bytes
 
     @classmethod
-    def of(cls, name: str, message: Any) -> Resource:
+    def of(cls, name: str, message: Any) -> XdsResource:
         """Serialises a protobuf message."""
         body, type_url = encode(message), TYPE_PREFIX + message.DESCRIPTOR.full_name
         return cls(type_url, name, digest_of(body, _VERSION_BYTES), body)
@@ -63,20 +63,20 @@ class Resource:
 class ResourceSet:
     """All resources of one proxy at one moment."""
 
-    by_type: Mapping[str, Mapping[str, Resource]] = field(default_factory=dict)
+    by_type: Mapping[str, Mapping[str, XdsResource]] = field(default_factory=dict)
     """Type URL -> name -> resource."""
     problems: tuple[str, ...] = ()
     """What had to be left out, and why. For the log."""
 
     @classmethod
-    def of(cls, resources: Iterable[Resource], problems: tuple[str, ...] = ()) -> ResourceSet:
+    def of(cls, resources: Iterable[XdsResource], problems: tuple[str, ...] = ()) -> ResourceSet:
         """Sorts resources by their types. Of two with the same type and name, the first one stays."""
-        by_type: dict[str, dict[str, Resource]] = {}
+        by_type: dict[str, dict[str, XdsResource]] = {}
         for resource in resources:
             by_type.setdefault(resource.type_url, {}).setdefault(resource.name, resource)
         return cls(by_type, problems)
 
-    def of_type(self, type_url: str) -> Mapping[str, Resource]:
+    def of_type(self, type_url: str) -> Mapping[str, XdsResource]:
         """The resources of a type by name. Empty for a type that the set does not have."""
         return self.by_type.get(type_url, {})
 

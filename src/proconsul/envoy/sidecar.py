@@ -18,7 +18,7 @@ from proconsul.domain.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.envoy import clusters, tls
 from proconsul.envoy.assembly import Assembly, Part
-from proconsul.envoy.endpoints import Endpoint
+from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.escape_hatches import parse_resource
 from proconsul.envoy.http import http_filter, routes_resource, single_route
 from proconsul.envoy.inbound import Inbound, add_inbound, caller_check, connection_guard
@@ -27,9 +27,9 @@ from proconsul.envoy.names import target_cluster
 from proconsul.envoy.rbac import ServiceAccess
 from proconsul.envoy.resources import (
     RESOURCE_BYTES_MAX,
-    Resource,
     ResourceSet,
     ResourceTooLargeError,
+    XdsResource,
 )
 from proconsul.envoy.routes import virtual_host
 from proconsul.envoy.settings import Settings
@@ -46,7 +46,7 @@ class SidecarSnapshot(Struct, frozen=True):
     trust: tls.Trust
     leaf: tls.Leaf
     public: Bind
-    application: Endpoint
+    application: ClusterEndpoint
     protocol: str
     access: ServiceAccess
     config: Mapping[str, Any] | None = None
@@ -120,18 +120,20 @@ def _cluster_owners(snapshot: SidecarSnapshot) -> dict[str, str]:
     }
 
 
-def _application(endpoint: Endpoint, protocol: str, config: Mapping[str, Any] | None) -> Part:
+def _application(
+    endpoint: ClusterEndpoint, protocol: str, config: Mapping[str, Any] | None
+) -> Part:
     settings = Settings(config)
     if settings.text("envoy_local_cluster_json"):
         cluster = parse_resource(settings, "envoy_local_cluster_json")
-        yield Resource.of(cluster.name, cluster)
+        yield XdsResource.of(cluster.name, cluster)
     else:
         timeout_s = settings.seconds("local_connect_timeout_ms") or clusters.CONNECT_TIMEOUT_S
         yield clusters.local_cluster(LOCAL_APP, endpoint, timeout_s, protocol)
 
 
 def _public_listener(bind: Bind, chains: list[bytes]) -> Part:
-    yield Resource.of(bind.listener, inspecting_listener(bind, chains))
+    yield XdsResource.of(bind.listener, inspecting_listener(bind, chains))
 
 
 def _custom_public_listener(inbound: Inbound, config: Mapping[str, Any] | None) -> Part:
@@ -148,7 +150,7 @@ def _custom_public_listener(inbound: Inbound, config: Mapping[str, Any] | None) 
     for chain in chains:
         chain.filters.insert(0, guard)
         chain.transport_socket.CopyFrom(socket)
-    yield Resource.of(listener.name, listener)
+    yield XdsResource.of(listener.name, listener)
 
 
 def _upstream_listener(
@@ -164,14 +166,14 @@ def _upstream_listener(
         listener.filter_chains.add(filters=[proxy])
     else:
         listener.filter_chains.add(filters=[upstream_tcp_filter(bind.name, chain)])
-    yield Resource.of(listener.name, listener)
+    yield XdsResource.of(listener.name, listener)
 
 
 def _exposed(path: ExposePath, host: str, application: str, agent: str) -> Part:
     """Yields a listener without TLS that leads to one path of the application."""
     protocol, name = path.protocol.lower() or "http", re.sub("[^a-zA-Z0-9]", "", path.path)
     cluster = f"exposed_cluster_{path.local_path_port}" + ("" if protocol == "http" else "_http2")
-    endpoint = Endpoint(application, path.local_path_port)
+    endpoint = ClusterEndpoint(application, path.local_path_port)
     yield clusters.local_cluster(cluster, endpoint, clusters.CONNECT_TIMEOUT_S, protocol)
     listener = new_listener(Bind(f"exposed_path_{name}", host, path.listener_port), "INBOUND")
     route = single_route(cluster, 0, path.path or "/")
@@ -183,4 +185,4 @@ def _exposed(path: ExposePath, host: str, application: str, agent: str) -> Part:
         match.source_prefix_ranges.add(
             address_prefix=str(network.network_address), prefix_len={"value": network.prefixlen}
         )
-    yield Resource.of(listener.name, listener)
+    yield XdsResource.of(listener.name, listener)

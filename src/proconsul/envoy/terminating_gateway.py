@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from proconsul.domain.gateways import GatewayService
 from proconsul.envoy import clusters, tls
 from proconsul.envoy.assembly import Assembly, Part
-from proconsul.envoy.endpoints import Endpoint, Priority
+from proconsul.envoy.endpoints import ClusterEndpoint, Priority
 from proconsul.envoy.inbound import Inbound, add_inbound
 from proconsul.envoy.listeners import SERVICE_ATTEMPTS_MAX, Bind, gateway_listeners
 from proconsul.envoy.names import SHADOWED, is_valid_sni, service_sni
@@ -32,7 +32,7 @@ class ExternalService:
     leaf: tls.Leaf
     protocol: str
     access: ServiceAccess
-    subsets: Mapping[str, tuple[Endpoint, ...]]
+    subsets: Mapping[str, tuple[ClusterEndpoint, ...]]
     """The instances of each subset. The subset "" has all of them."""
     connect_timeout_s: float = clusters.CONNECT_TIMEOUT_S
 

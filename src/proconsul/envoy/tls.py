@@ -18,7 +18,7 @@ from proconsul.domain.gateways import GatewayService
 from proconsul.envoy.assembly import Part
 from proconsul.envoy.resources import (
     FROM_AGENT,
-    Resource,
+    XdsResource,
     pack,
     within_limit,
 )
@@ -48,11 +48,11 @@ def secrets(trust: Trust, leaf: Leaf) -> Part:
     """Yields the secrets with which a proxy acts for a service."""
     roots = secret_pb2.Secret(name=ROOTS_SECRET)
     roots.validation_context.trusted_ca.inline_string = trust.roots_pem
-    yield Resource.of(roots.name, roots)
+    yield XdsResource.of(roots.name, roots)
     own = secret_pb2.Secret(name=_leaf_secret(leaf.service))
     own.tls_certificate.certificate_chain.inline_string = leaf.chain_pem
     own.tls_certificate.private_key.inline_string = leaf.key_pem
-    yield Resource.of(own.name, own)
+    yield XdsResource.of(own.name, own)
 
 
 def accepting(service: str, *, callers: Any | None, alpn: Sequence[str] = ()) -> Any:

@@ -20,10 +20,10 @@ from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain, Disco
 from proconsul.domain.mesh_rules import failover_order
 from proconsul.envoy import clusters, tls
 from proconsul.envoy.assembly import Assembly, Part
-from proconsul.envoy.endpoints import Endpoint, Priority, assignment
+from proconsul.envoy.endpoints import ClusterEndpoint, Priority, assignment
 from proconsul.envoy.escape_hatches import parse_resource
 from proconsul.envoy.names import entry_cluster, source_hint, target_cluster
-from proconsul.envoy.resources import Resource, pack
+from proconsul.envoy.resources import XdsResource, pack
 from proconsul.envoy.settings import Settings
 
 FAILOVER_TIMEOUT_S = 0.75
@@ -45,7 +45,7 @@ class UpstreamTarget(Struct, frozen=True):
     sni: str
     identity: str
     """The SPIFFE ID that has to answer; "" for an external service."""
-    endpoints: tuple[Endpoint, ...] | None
+    endpoints: tuple[ClusterEndpoint, ...] | None
     """None while the datacenter has not answered. Envoy then keeps the endpoints that it has."""
     is_routed_by_sni: bool = False
     last_resort: UpstreamTarget | None = None
@@ -178,7 +178,7 @@ def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
         cluster = parse_resource(settings, "envoy_cluster_json")
         socket = tls.calling(wanted.source, wanted.sni, wanted.identities, alpn)
         cluster.transport_socket.CopyFrom(socket)
-        yield Resource.of(cluster.name, cluster)
+        yield XdsResource.of(cluster.name, cluster)
         if cluster.type == cluster_pb2.Cluster.EDS:
             name = cluster.eds_cluster_config.service_name or cluster.name
             yield assignment(name, priorities)[0]
@@ -231,4 +231,4 @@ def _aggregate(name: str, members: Sequence[str]) -> Part:
     )
     cluster.cluster_type.name = "envoy.clusters.aggregate"
     cluster.cluster_type.typed_config.CopyFrom(pack(aggregate_pb2.ClusterConfig(clusters=members)))
-    yield Resource.of(name, cluster)
+    yield XdsResource.of(name, cluster)

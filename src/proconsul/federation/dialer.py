@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, cast
 from proconsul.domain.server_names import server_name
 from proconsul.federation.locator import Gateway, GatewayLocator
 from proconsul.federation.names import ANY_NODE
-from proconsul.rpc.dialer import Destination, Dialer, Hop, HopError, Purpose
+from proconsul.rpc.dialer import Destination, Dialer, DialStage, HopError, Purpose
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
 
@@ -85,7 +85,7 @@ class FederationDialer:
         loop = asyncio.get_running_loop()
         gateways = self._locator.candidates(to.datacenter, loop.time())
         if not gateways:
-            raise HopError(Hop.NO_GATEWAY, to.datacenter, self._locator.describe())
+            raise HopError(DialStage.NO_GATEWAY, to.datacenter, self._locator.describe())
         return await self._race(gateways, to, purpose, deadline)
 
     async def dial_through(
@@ -194,7 +194,7 @@ def _discard(task: asyncio.Task[Stream | HopError]) -> None:
 
 def _summary(errors: Sequence[HopError], datacenter: str) -> HopError:
     """Returns the failure that got furthest, with the reasons of the other gateways."""
-    order = list(Hop)
+    order = list(DialStage)
     furthest = max(errors, key=lambda error: order.index(error.hop))
     others = [f"{e.gateway}: {e.hop.value}: {e.reason}" for e in errors if e is not furthest]
     reason = furthest.reason + (f" (also tried {'; '.join(others)})" if others else "")

@@ -12,7 +12,7 @@ from proconsul.net.tcp import ConnectError, TcpStream, connect
 from proconsul.net.tls import client_handshake
 from proconsul.net.tls_config import TlsContexts
 from proconsul.net.tls_errors import TlsAlpnError, TlsEofError, TlsError
-from proconsul.rpc.dialer import Hop, HopError
+from proconsul.rpc.dialer import DialStage, HopError
 
 UNACKED_S_MAX = 8.0
 """If a gateway does not acknowledge data for this long, the connection is closed and another is tried."""
@@ -68,7 +68,7 @@ class GatewayConnect:
         try:
             raw = await connect(gateway, deadline, unacked_s_max=UNACKED_S_MAX)
         except ConnectError as error:
-            raise HopError(Hop.DIAL, "", str(error)) from error
+            raise HopError(DialStage.DIAL, "", str(error)) from error
         self._traffic.follow(raw)
         try:
             return await client_handshake(
@@ -84,15 +84,15 @@ class GatewayConnect:
         except ValueError as error:
             raw.abort()
             reason = f"{server_name!r} cannot be a server name (SNI): {error}"
-            raise HopError(Hop.SNI, "", reason) from error
+            raise HopError(DialStage.SNI, "", reason) from error
 
 
-def _hop(error: StreamError) -> Hop:
+def _hop(error: StreamError) -> DialStage:
     if isinstance(error, TlsEofError) and error.before_server_hello:
-        return Hop.SNI
+        return DialStage.SNI
     if isinstance(error, TlsAlpnError):
-        return Hop.ALPN
-    return Hop.TLS if isinstance(error, TlsError) else Hop.DIAL
+        return DialStage.ALPN
+    return DialStage.TLS if isinstance(error, TlsError) else DialStage.DIAL
 
 
 def _explain(error: StreamError) -> str:

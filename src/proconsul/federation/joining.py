@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable, Sequence
 
 from proconsul.cluster.rate import RETRY_S_MAX, RETRY_S_MIN, Signal
-from proconsul.cluster.retry_join import Join, Resolver
+from proconsul.cluster.retry_join import JoinFunction, Resolver
 from proconsul.federation.locator import GatewayLocator
 from proconsul.federation.names import wan_join_address
 from proconsul.util.errors import ProconsulError
@@ -33,7 +33,9 @@ class WanJoiner:
     `wanted()` returns the datacenters to join now. Each datacenter has its own retry delay.
     """
 
-    def __init__(self, wanted: Callable[[], Sequence[str]], join: Join, changed: Signal) -> None:
+    def __init__(
+        self, wanted: Callable[[], Sequence[str]], join: JoinFunction, changed: Signal
+    ) -> None:
         self._wanted, self._join, self._changed = wanted, join, changed
         self._next: dict[str, tuple[float, float]] = {}
         self._complaints: dict[str, str] = {}
@@ -142,7 +144,7 @@ class Greeter:
     succeeds after it had failed or broken.
     """
 
-    def __init__(self, join: Join) -> None:
+    def __init__(self, join: JoinFunction) -> None:
         self._join = join
         self._waiting: dict[str, None] = {}
         self._missed = asyncio.Event()

@@ -44,7 +44,7 @@ ADDRESSES_MAX = 512
 """How many gateways of one datacenter are used. Every dial ranks them, and Consul may list any number."""
 
 
-class Source(Enum):
+class GatewaySource(Enum):
     """Where a gateway's address comes from."""
 
     CATALOG = "catalog"
@@ -59,7 +59,7 @@ class Gateway(Struct, frozen=True, order=True):
     """The address of a gateway. The host may be a name."""
 
     address: Address
-    source: Source = Source.CATALOG
+    source: GatewaySource = GatewaySource.CATALOG
 
     @override
     def __str__(self) -> str:
@@ -199,13 +199,13 @@ class GatewayLocator:
 
     def known(self, datacenter: str) -> list[Gateway]:
         """Returns all gateways that may lead to `datacenter`, in stable order, preferred sources first."""
-        local = [Gateway(address, Source.CATALOG) for address in self._local]
+        local = [Gateway(address, GatewaySource.CATALOG) for address in self._local]
         if datacenter != self.primary:
             return local
         if self.datacenter == self.primary:
             return local
-        direct = [Gateway(address, Source.REPLICATED) for address in self._replicated] + [
-            Gateway(address, Source.CONFIGURED)
+        direct = [Gateway(address, GatewaySource.REPLICATED) for address in self._replicated] + [
+            Gateway(address, GatewaySource.CONFIGURED)
             for address in self._fallback
             if address not in self._replicated
         ]
@@ -222,7 +222,7 @@ class GatewayLocator:
     def last_registered(self, datacenter: str) -> list[Gateway]:
         """Returns another datacenter's gateways by WAN address: the registered ones, or else the last."""
         last = self._last_registered.get(datacenter, ())
-        return [Gateway(address, Source.REPLICATED) for address in last]
+        return [Gateway(address, GatewaySource.REPLICATED) for address in last]
 
     def candidates(self, datacenter: str, now: float) -> list[Gateway]:
         """Returns the gateways in the order to try them; empty if none is known.
@@ -244,7 +244,7 @@ class GatewayLocator:
         return at if at is not None and now - at < FAILURE_MEMORY_S else -math.inf
 
     def _tier(self, gateway: Gateway) -> int:
-        is_local = gateway.source is Source.CATALOG
+        is_local = gateway.source is GatewaySource.CATALOG
         return int(is_local) if self._bypasses_local else int(not is_local)
 
     def describe(self) -> str:

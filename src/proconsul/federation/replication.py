@@ -21,10 +21,10 @@ from proconsul.domain.federation import (
 )
 from proconsul.federation.replicator import (
     ForeignPrimaryError,
-    Progress,
     RateLimits,
+    ReplicationSource,
     Replicator,
-    Source,
+    RoundProgress,
 )
 from proconsul.util.errors import ProconsulError
 
@@ -85,7 +85,7 @@ class FederationStates:
         return remote.index, remote.states or ()
 
     async def commit(
-        self, rows: Sequence[FederationState], last_index: int, progress: Progress
+        self, rows: Sequence[FederationState], last_index: int, progress: RoundProgress
     ) -> None:
         """Commits new and changed states, then deletions.
 
@@ -100,7 +100,7 @@ class FederationStates:
         if todo.deletions:
             await self._delete(todo.deletions, progress)
 
-    async def _delete(self, missing: Sequence[FederationState], progress: Progress) -> None:
+    async def _delete(self, missing: Sequence[FederationState], progress: RoundProgress) -> None:
         try:
             kept = await self._server.confirmed_datacenters()
         except ForeignPrimaryError:
@@ -141,7 +141,7 @@ def federation_state_replicator(
     return Replicator(
         "federation_state",
         FederationStates(server, locator),
-        Source(server.replication_token, server.primary_appeared),
+        ReplicationSource(server.replication_token, server.primary_appeared),
         metrics,
         wall,
         limits,

@@ -50,7 +50,7 @@ class ForeignPrimaryError(ProconsulError):
         )
 
 
-class Source(NamedTuple):
+class ReplicationSource(NamedTuple):
     """A replicator's access to the primary."""
 
     token: Callable[[], str]
@@ -111,7 +111,7 @@ class Replica(Protocol[Rows]):
         """
         ...
 
-    async def commit(self, rows: Rows, last_index: int, progress: Progress) -> None:
+    async def commit(self, rows: Rows, last_index: int, progress: RoundProgress) -> None:
         """Makes our state equal to `rows`. `last_index` is the primary's index up to which we compared.
 
         With `last_index` 0, compare everything. Call `progress.begin` with the number of commits, and make
@@ -149,7 +149,7 @@ def remedy_for(reason: str) -> str:
     return "check that the primary is reachable and has a leader, and read the log of this leader"
 
 
-class Progress:
+class RoundProgress:
     """Limits the rate of commits in one round, and counts how many remain."""
 
     def __init__(
@@ -181,7 +181,7 @@ class Replicator:
         self,
         name: str,
         replica: Replica[Rows],
-        source: Source,
+        source: ReplicationSource,
         metrics: Metrics,
         wall: Callable[[], float],
         limits: RateLimits | None = None,
@@ -234,7 +234,7 @@ class Replicator:
             return
         index, rows = fetched
         status.primary_index = index
-        progress = Progress(status, self._apply_limiter, self._log)
+        progress = RoundProgress(status, self._apply_limiter, self._log)
         await replica.commit(rows, status.remote_index, progress)
         status.remote_index = status.committed_index = index
         self._succeeded()

@@ -11,11 +11,11 @@ from msgspec import Struct, field
 from proconsul.domain.operator import RaftServer
 
 
-class Record(Struct, frozen=True, rename="pascal"):
+class ReportRecord(Struct, frozen=True, rename="pascal"):
     """A part of a report, whose JSON has Consul's style of names."""
 
 
-class Peer(Record, frozen=True):
+class Peer(ReportRecord, frozen=True):
     """The other end of a connection that worked. `address` may be a gateway's."""
 
     address: str
@@ -25,7 +25,7 @@ class Peer(Record, frozen=True):
     alpn: str = field(default="", name="ALPN")
 
 
-class Probe(Record, frozen=True):
+class Probe(ReportRecord, frozen=True):
     """The outcome of a call to a datacenter, to one server, or through one gateway."""
 
     reachable: bool
@@ -66,7 +66,7 @@ class DatacenterProbe(Probe, frozen=True):
         return [gateway for gateway in self.gateways if gateway.source == "catalog"]
 
 
-class Status(Record, frozen=True):
+class Status(ReportRecord, frozen=True):
     node: str
     primary_datacenter: str
     datacenters: tuple[DatacenterProbe, ...]
@@ -76,7 +76,7 @@ class Status(Record, frozen=True):
         return next((row for row in self.datacenters if row.datacenter == datacenter), None)
 
 
-class RegisteredGateway(Record, frozen=True):
+class RegisteredGateway(ReportRecord, frozen=True):
     node: str
     service_id: str
     address: str
@@ -84,7 +84,7 @@ class RegisteredGateway(Record, frozen=True):
     failing_check: str = ""
 
 
-class ReplicaProgress(Record, frozen=True):
+class ReplicaProgress(ReportRecord, frozen=True):
     kind: str
     running: bool
     index: int = 0
@@ -94,7 +94,7 @@ class ReplicaProgress(Record, frozen=True):
     last_error: str = ""
 
 
-class ProbeReport(Record, frozen=True):
+class ProbeReport(ReportRecord, frozen=True):
     """The response of `Internal.FederationSurvey`. `gateways` are by datacenter."""
 
     status: Status
@@ -102,7 +102,7 @@ class ProbeReport(Record, frozen=True):
     replicas: tuple[ReplicaProgress, ...] = ()
 
 
-class RaftProgress(Record, frozen=True):
+class RaftProgress(ReportRecord, frozen=True):
     state: str
     term: int
     last_index: int
@@ -111,7 +111,7 @@ class RaftProgress(Record, frozen=True):
     snapshot_index: int
 
 
-class Disk(Record, frozen=True):
+class Disk(ReportRecord, frozen=True):
     """The file system of Raft's directory, and the space that this directory takes."""
 
     total_bytes: int
@@ -119,18 +119,18 @@ class Disk(Record, frozen=True):
     raft_bytes: int
 
 
-class Series(Record, frozen=True):
+class MetricSeries(ReportRecord, frozen=True):
     name: str
     unit: str
     points: list[tuple[int, float]]
     """Unix seconds and values, the oldest first."""
 
 
-class ServerDetails(Record, frozen=True):
+class ServerDetails(ReportRecord, frozen=True):
     """The response of `Internal.ServerDetails`."""
 
     version: str
     peers: list[RaftServer]
     raft: RaftProgress
     disk: Disk | None = None
-    metrics: tuple[Series, ...] = ()
+    metrics: tuple[MetricSeries, ...] = ()

@@ -42,7 +42,7 @@ from proconsul.domain.federation import FederationState
 from proconsul.federation.locator import (
     Gateway,
     GatewayLocator,
-    Source,
+    GatewaySource,
     addresses,
     usable,
 )
@@ -55,7 +55,7 @@ from proconsul.federation.status_causes import (
     is_silent,
 )
 from proconsul.federation.status_diagnosis import Diagnosis
-from proconsul.federation.status_probe import Outcome, Prober, TlsConnect
+from proconsul.federation.status_probe import FederationProber, ProbeOutcome, TlsConnect
 from proconsul.federation.status_rows import replication_json, state_json, unusable_json
 from proconsul.rpc.dialer import Destination, Dialer
 from proconsul.runtime.scope import TaskScope
@@ -151,7 +151,7 @@ async def gather(
     """
     loop = asyncio.get_running_loop()
     deadline = min(deadline, loop.time() + STATUS_S)
-    prober = Prober(
+    prober = FederationProber(
         server.domain, dialer or server.dialer, server.connect, deadline, server.is_silent
     )
     names = {state.datacenter for state in server.states()}
@@ -196,7 +196,7 @@ class _Datacenter:
     """One datacenter in the report."""
 
     def __init__(
-        self, server: StatusServer, prober: Prober, name: str, members: list[WanServer]
+        self, server: StatusServer, prober: FederationProber, name: str, members: list[WanServer]
     ) -> None:
         self._server, self._prober, self.name = server, prober, name
         self._is_own = name == server.datacenter
@@ -229,9 +229,9 @@ class _Datacenter:
         calls += [partial(prober.gateway, gateway, name) for gateway in self._gateways]
         calls += [partial(self._ask_server, member) for member in self._members]
         (leader, whole_route), refused, *rest = await concurrently(calls)
-        through: list[Outcome] = rest[: len(self._gateways)]
-        direct: list[Outcome] = rest[len(self._gateways) :]
-        remote: list[tuple[Gateway, Outcome]] = []
+        through: list[ProbeOutcome] = rest[: len(self._gateways)]
+        direct: list[ProbeOutcome] = rest[len(self._gateways) :]
+        remote: list[tuple[Gateway, ProbeOutcome]] = []
         if any(o.failure is not None and is_silent(o.failure) for o in through):
             through, remote = await self._look_beyond(through)
         servers = [
@@ -243,7 +243,7 @@ class _Datacenter:
             "Datacenter": name,
             "Primary": name == server.primary_datacenter,
             "Local": self._is_own,
-            **Outcome(failure, whole_route.round_trip_s).as_json(),
+            **ProbeOutcome(failure, whole_route.round_trip_s).as_json(),
             "Leader": leader,
             "AliveServers": sum(m.status == "alive" for m in self._members),
             "FailedServers": sum(m.status != "alive" for m in self._members),
@@ -270,7 +270,7 @@ class _Datacenter:
             return self._server.local_gateways()
         return self._state.mesh_gateways or () if self._state is not None else ()
 
-    async def _ask_server(self, member: WanServer) -> Outcome:
+    async def _ask_server(self, member: WanServer) -> ProbeOutcome:
         to = Destination(self.name, member.node, member.address)
         return await self._prober.server(to)
 
@@ -294,19 +294,19 @@ class _Datacenter:
     # -- behind a gateway ------------------------------------------------------------------
 
     async def _look_beyond(
-        self, through: list[Outcome]
-    ) -> tuple[list[Outcome], list[tuple[Gateway, Outcome]]]:
+        self, through: list[ProbeOutcome]
+    ) -> tuple[list[ProbeOutcome], list[tuple[Gateway, ProbeOutcome]]]:
         """Asks silent gateways for our own datacenter, and the remote gateways directly."""
         silent = [
             gateway
             for gateway, outcome in zip(self._gateways, through, strict=True)
             if outcome.failure is not None and is_silent(outcome.failure)
         ]
-        local = [g for g in silent if g.source is Source.CATALOG and not self._is_own]
+        local = [g for g in silent if g.source is GatewaySource.CATALOG and not self._is_own]
         remote = [] if self._is_own else self._remote()
         calls = [partial(self._prober.gateway, g, self._server.datacenter) for g in local]
         calls += [partial(self._prober.gateway, g, self.name) for g in remote]
-        answers: list[Outcome] = await concurrently(calls)
+        answers: list[ProbeOutcome] = await concurrently(calls)
         home = dict(zip(local, answers, strict=False))
         beyond = list(zip(remote, answers[len(local) :], strict=True))
         diagnosed = [
@@ -322,10 +322,10 @@ class _Datacenter:
         """
         found = addresses(usable(self._registered()), wan=True)
         if found or self._server.locator is None:
-            return [Gateway(address, Source.REPLICATED) for address in found[:GATEWAYS_MAX]]
+            return [Gateway(address, GatewaySource.REPLICATED) for address in found[:GATEWAYS_MAX]]
         return self._server.locator.last_registered(self.name)[:GATEWAYS_MAX]
 
-    def _gateway_rows(self, through: Sequence[Outcome]) -> list[dict[str, Any]]:
+    def _gateway_rows(self, through: Sequence[ProbeOutcome]) -> list[dict[str, Any]]:
         locator = self._server.locator
         now = asyncio.get_running_loop().time()
         rows = []

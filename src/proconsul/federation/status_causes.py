@@ -26,7 +26,7 @@ from proconsul.net.tls_errors import (
     TlsTimeoutError,
     TlsUnknownAuthorityError,
 )
-from proconsul.rpc.dialer import Hop, HopError
+from proconsul.rpc.dialer import DialStage, HopError
 from proconsul.rpc.errors import DeadlineError
 from proconsul.util.errors import RemoteError
 
@@ -77,7 +77,7 @@ _PARTS = {
 class Failure(Struct, frozen=True):
     """A failed step. `needed` and `offered` are names in certificates."""
 
-    hop: Hop
+    hop: DialStage
     cause: Cause
     reason: str
     remedy: str = ""
@@ -122,7 +122,7 @@ def failure_of(error: BaseException) -> Failure:
     """Explains a single error."""
     hop_error = next((e for e in chain(error) if isinstance(e, HopError)), None)
     gateway = hop_error.gateway if hop_error is not None else ""
-    hop = hop_error.hop if hop_error is not None else Hop.RPC
+    hop = hop_error.hop if hop_error is not None else DialStage.RPC
     reason = hop_error.reason if hop_error is not None else str(error)
     tls = next((e for e in chain(error) if isinstance(e, TlsError)), None)
     if tls is not None:
@@ -130,9 +130,9 @@ def failure_of(error: BaseException) -> Failure:
     connect = next((e for e in chain(error) if isinstance(e, ConnectError)), None)
     if connect is not None:
         return _of_connect(connect, reason, gateway)
-    if hop is Hop.NO_GATEWAY:
+    if hop is DialStage.NO_GATEWAY:
         return Failure(hop, Cause.NO_GATEWAY, reason)
-    if hop is Hop.UNKNOWN_DATACENTER:
+    if hop is DialStage.UNKNOWN_DATACENTER:
         return Failure(hop, Cause.UNKNOWN_DATACENTER, reason)
     return _of_rpc(error, hop, reason, gateway)
 
@@ -140,10 +140,10 @@ def failure_of(error: BaseException) -> Failure:
 def _of_connect(error: ConnectError, reason: str, gateway: str) -> Failure:
     if isinstance(error.__cause__, socket.gaierror):
         remedy = "correct the gateway's address, its record in DNS, or the resolver of this server"
-        return Failure(Hop.DIAL, Cause.UNRESOLVED, reason, remedy, gateway)
+        return Failure(DialStage.DIAL, Cause.UNRESOLVED, reason, remedy, gateway)
     if error.refused:
         return Failure(
-            Hop.DIAL,
+            DialStage.DIAL,
             Cause.GATEWAY_REFUSED,
             reason,
             "nothing listens there: start the gateway (its Envoy), or correct its registered "
@@ -151,7 +151,7 @@ def _of_connect(error: ConnectError, reason: str, gateway: str) -> Failure:
             gateway,
         )
     return Failure(
-        Hop.DIAL,
+        DialStage.DIAL,
         Cause.GATEWAY_SILENT,
         reason,
         "check that the host is up, and that no firewall or missing route drops the packets",
@@ -159,14 +159,14 @@ def _of_connect(error: ConnectError, reason: str, gateway: str) -> Failure:
     )
 
 
-def _of_tls(error: TlsError, hop: Hop, reason: str, gateway: str) -> Failure:
+def _of_tls(error: TlsError, hop: DialStage, reason: str, gateway: str) -> Failure:
     message = str(error)
     # The peer may reject our certificate after the handshake. The hop is still TLS, not RPC.
-    hop = Hop.TLS if hop is Hop.RPC else hop
+    hop = DialStage.TLS if hop is DialStage.RPC else hop
     match error:
         case TlsNameError():
             return Failure(
-                Hop.TLS,
+                DialStage.TLS,
                 Cause.MISSING_NAME,
                 reason,
                 f"issue that server a certificate with the name {error.needed!r} "
@@ -180,7 +180,7 @@ def _of_tls(error: TlsError, hop: Hop, reason: str, gateway: str) -> Failure:
         case TlsUnknownAuthorityError():
             ours = "does not know the CA of our certificate" in message
             return Failure(
-                Hop.TLS,
+                DialStage.TLS,
                 Cause.OUR_AUTHORITY_UNKNOWN if ours else Cause.UNKNOWN_AUTHORITY,
                 reason,
                 "all datacenters need certificates of one CA: compare `ca_file` and `cert_file` "
@@ -189,7 +189,7 @@ def _of_tls(error: TlsError, hop: Hop, reason: str, gateway: str) -> Failure:
             )
         case TlsClientCertificateError():
             return Failure(
-                Hop.TLS,
+                DialStage.TLS,
                 Cause.OUR_CERTIFICATE_REFUSED,
                 reason,
                 "check `cert_file` here: the other side wants a certificate of its CA, "
@@ -198,7 +198,7 @@ def _of_tls(error: TlsError, hop: Hop, reason: str, gateway: str) -> Failure:
             )
         case TlsAlpnError():
             return Failure(
-                Hop.ALPN,
+                DialStage.ALPN,
                 Cause.NO_COMMON_PROTOCOL,
                 reason,
                 "the peer is not a server of a federation through mesh gateways: check its version, "
@@ -230,7 +230,7 @@ def _expired(message: str, reason: str, gateway: str) -> Failure:
             Cause.EXPIRED,
             "renew that server's certificate; if it is not expired, the clock here is wrong",
         )
-    return Failure(Hop.TLS, cause, reason, remedy, gateway)
+    return Failure(DialStage.TLS, cause, reason, remedy, gateway)
 
 
 def is_denial(reason: str) -> bool:
@@ -253,10 +253,10 @@ def denied(primary: str, access: str, reason: str, *, has_token: bool) -> Failur
     reason = (
         f"datacenter {primary} does not allow us to {access} federation states: {reason}; {problem}"
     )
-    return Failure(Hop.ACL, Cause.ACL, reason, remedy)
+    return Failure(DialStage.ACL, Cause.ACL, reason, remedy)
 
 
-def _of_rpc(error: BaseException, hop: Hop, reason: str, gateway: str) -> Failure:
+def _of_rpc(error: BaseException, hop: DialStage, reason: str, gateway: str) -> Failure:
     if is_denial(reason):
         remedy = (
             "correct this server's replication token (`acl.tokens.replication`), which the primary does "
@@ -265,10 +265,13 @@ def _of_rpc(error: BaseException, hop: Hop, reason: str, gateway: str) -> Failur
             else "give this server a replication token (`acl.tokens.replication`) with "
             f"{TOKEN_RULES} in the primary datacenter"
         )
-        return Failure(Hop.ACL, Cause.ACL, reason, remedy, gateway)
+        return Failure(DialStage.ACL, Cause.ACL, reason, remedy, gateway)
     if NO_LEADER in reason:
         return Failure(
-            Hop.RPC, Cause.NO_LEADER, reason, "the datacenter has no leader: look at its servers"
+            DialStage.RPC,
+            Cause.NO_LEADER,
+            reason,
+            "the datacenter has no leader: look at its servers",
         )
     if isinstance(error, DeadlineError | TimeoutError):
         return Failure(hop, Cause.RPC, reason or "no answer in time", "check the server's load")

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from proconsul.domain.catalog import CheckServiceNode
 from proconsul.federation.locator import Gateway, GatewayLocator, exposed
 from proconsul.federation.status_causes import Cause, Failure, failure_of, is_silent
-from proconsul.federation.status_probe import Outcome
-from proconsul.rpc.dialer import Hop, HopError
+from proconsul.federation.status_probe import ProbeOutcome
+from proconsul.rpc.dialer import DialStage, HopError
 from proconsul.util.errors import ProconsulError
 
 
@@ -40,22 +40,22 @@ class Diagnosis:
     def gateway(
         self,
         gateway: Gateway,
-        outcome: Outcome,
-        home: Outcome | None,
-        beyond: Sequence[tuple[Gateway, Outcome]],
-    ) -> Outcome:
+        outcome: ProbeOutcome,
+        home: ProbeOutcome | None,
+        beyond: Sequence[tuple[Gateway, ProbeOutcome]],
+    ) -> ProbeOutcome:
         failure = outcome.failure
         if failure is None or not is_silent(failure):
             return outcome
         own = outcome if self._is_own else home
         if failure.timed_out and own is not None and own.failure and own.failure.timed_out:
-            return Outcome(self._hung(failure, gateway))
+            return ProbeOutcome(self._hung(failure, gateway))
         # Without a route, a handshake may also end in a timeout, but the failure belongs to routing by SNI
-        failure = replace(failure, hop=Hop.SNI)
+        failure = replace(failure, hop=DialStage.SNI)
         if home is None:
-            return Outcome(self._nothing_behind(failure, gateway))
+            return ProbeOutcome(self._nothing_behind(failure, gateway))
         if not home.is_ok:
-            return Outcome(
+            return ProbeOutcome(
                 replace(
                     failure,
                     cause=Cause.GATEWAY_ROUTES_NOTHING,
@@ -65,7 +65,7 @@ class Diagnosis:
                     "configuration from its agent, and can reach the servers' RPC port",
                 )
             )
-        return Outcome(self._beyond(failure, gateway, beyond))
+        return ProbeOutcome(self._beyond(failure, gateway, beyond))
 
     @staticmethod
     def _hung(failure: Failure, gateway: Gateway) -> Failure:
@@ -91,7 +91,7 @@ class Diagnosis:
         )
 
     def _beyond(
-        self, failure: Failure, gateway: Gateway, beyond: Sequence[tuple[Gateway, Outcome]]
+        self, failure: Failure, gateway: Gateway, beyond: Sequence[tuple[Gateway, ProbeOutcome]]
     ) -> Failure:
         """The local gateway works for our own servers, so the fault is further away."""
         works = f"the local gateway {gateway} works"
@@ -138,25 +138,25 @@ class Diagnosis:
             f"addresses, the firewalls between them and {gateway}, and the servers behind them",
         )
 
-    def server(self, node: str, outcome: Outcome, through: list[Outcome]) -> Outcome:
+    def server(self, node: str, outcome: ProbeOutcome, through: list[ProbeOutcome]) -> ProbeOutcome:
         failure = outcome.failure
         if failure is None or not self._gateways or self._is_own:
-            if failure is not None and failure.hop is Hop.DIAL:
+            if failure is not None and failure.hop is DialStage.DIAL:
                 message = (
                     f"start the server {node}. If it is running, check that its RPC port is open"
                 )
                 changed = replace(failure, cause=Cause.SERVER_UNREACHABLE, remedy=message)
-                return Outcome(changed)
+                return ProbeOutcome(changed)
             return outcome
         if not self._has_route:
-            return Outcome(self._unused_gateway(through))
+            return ProbeOutcome(self._unused_gateway(through))
         if not is_silent(failure):
             return outcome
         if any(o.is_ok for o in through):
-            return Outcome(
+            return ProbeOutcome(
                 replace(
                     failure,
-                    hop=Hop.SNI,
+                    hop=DialStage.SNI,
                     cause=Cause.SERVER_DOWN,
                     reason=f"the server {node} does not answer through the gateways, although other "
                     f"servers of {self._name} do",
@@ -165,10 +165,14 @@ class Diagnosis:
                 )
             )
         better = next((o.failure for o in through if o.failure is not None), failure)
-        return Outcome(better)
+        return ProbeOutcome(better)
 
     def verdict(
-        self, whole_route: Outcome, leader: str, servers: list[Outcome], through: list[Outcome]
+        self,
+        whole_route: ProbeOutcome,
+        leader: str,
+        servers: list[ProbeOutcome],
+        through: list[ProbeOutcome],
     ) -> Failure | None:
         """Returns the reason why the datacenter is not reachable, or None if it is."""
         if whole_route.is_ok:
@@ -187,10 +191,10 @@ class Diagnosis:
             if telling and len(explained) == len(outcomes):
                 return telling[0]
         if self._locator is not None and not self._gateways:
-            return failure_of(HopError(Hop.NO_GATEWAY, self._name, self._no_gateway()))
+            return failure_of(HopError(DialStage.NO_GATEWAY, self._name, self._no_gateway()))
         if not self._has_servers:
             return Failure(
-                Hop.UNKNOWN_DATACENTER,
+                DialStage.UNKNOWN_DATACENTER,
                 Cause.UNKNOWN_DATACENTER,
                 f"no server of {self._name} is in the WAN pool",
                 "its servers have not joined yet, or were forgotten: look at `members -wan` here "
@@ -198,13 +202,13 @@ class Diagnosis:
             )
         return failure
 
-    def _unused_gateway(self, through: Sequence[Outcome]) -> Failure:
+    def _unused_gateway(self, through: Sequence[ProbeOutcome]) -> Failure:
         """No usable gateway is left. Returns the fault of the last ones, which is the real cause."""
         why = self._no_gateway()
         failure = next((o.failure for o in through if o.failure is not None), None)
         if failure is None or any(o.is_ok for o in through):
             return Failure(
-                Hop.NO_GATEWAY,
+                DialStage.NO_GATEWAY,
                 Cause.NO_GATEWAY,
                 f"{why}; it answers when asked directly",
                 "its Envoy runs, so correct its check or its registration",

@@ -34,7 +34,7 @@ TlsConnect = Callable[[tuple[str, int], str, str, float], "Awaitable[Stream]"]
 """(gateway address, server name, ALPN name, deadline) -> verified stream, as in `federation.dialer`."""
 
 
-class Outcome(Struct, frozen=True):
+class ProbeOutcome(Struct, frozen=True):
     """The result of a probe: the round-trip time of `Status.Ping` in seconds, or a failure."""
 
     failure: Failure | None = None
@@ -63,7 +63,7 @@ class Outcome(Struct, frozen=True):
         return out
 
 
-class Prober:
+class FederationProber:
     """Makes the probes of one report: at most `PROBES_MAX` concurrently, and none after `deadline`."""
 
     def __init__(
@@ -79,7 +79,7 @@ class Prober:
         self._deadline, self._is_silent = deadline, is_silent
         self._slots = asyncio.Semaphore(PROBES_MAX)
 
-    async def server(self, to: Destination) -> Outcome:
+    async def server(self, to: Destination) -> ProbeOutcome:
         """Pings one server over the route of normal calls."""
 
         async def dial(until: float) -> Stream:
@@ -87,7 +87,7 @@ class Prober:
 
         return await self._ping(dial, to.datacenter)
 
-    async def gateway(self, gateway: Gateway, datacenter: str) -> Outcome:
+    async def gateway(self, gateway: Gateway, datacenter: str) -> ProbeOutcome:
         """Pings any server of `datacenter` through this gateway only."""
         connect = self._connect
         assert connect is not None, "there are no gateways without federation"
@@ -98,7 +98,7 @@ class Prober:
 
         return await self._ping(dial, datacenter)
 
-    async def timed(self, call: Callable[[float], Awaitable[str]]) -> tuple[str, Outcome]:
+    async def timed(self, call: Callable[[float], Awaitable[str]]) -> tuple[str, ProbeOutcome]:
         """Makes `call(deadline)`. Returns its response ("" after a failure), and how long it took."""
         async with self._slots:
             until = self._until(PROBE_S)
@@ -107,10 +107,12 @@ class Prober:
                 async with asyncio.timeout_at(until):
                     response = await call(until)
             except (ProconsulError, TimeoutError) as error:
-                return "", Outcome(failure_of(error))
-            return response, Outcome(None, time.perf_counter() - started)
+                return "", ProbeOutcome(failure_of(error))
+            return response, ProbeOutcome(None, time.perf_counter() - started)
 
-    async def _ping(self, dial: Callable[[float], Awaitable[Stream]], datacenter: str) -> Outcome:
+    async def _ping(
+        self, dial: Callable[[float], Awaitable[Stream]], datacenter: str
+    ) -> ProbeOutcome:
         async with self._slots:
             until = self._until(SILENT_S if self._is_silent(datacenter) else PROBE_S)
             stream: Stream | None = None
@@ -121,9 +123,9 @@ class Prober:
                     started = time.perf_counter()
                     client = RpcClientStream(cast(PushStream, stream))
                     await client.call("Status.Ping", _EMPTY_MAP)
-                    return Outcome(None, time.perf_counter() - started, stream.peer)
+                    return ProbeOutcome(None, time.perf_counter() - started, stream.peer)
             except (ProconsulError, TimeoutError) as error:
-                return Outcome(failure_of(error))
+                return ProbeOutcome(failure_of(error))
             finally:
                 if stream is not None:
                     stream.abort()

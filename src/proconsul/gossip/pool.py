@@ -20,7 +20,6 @@ from msgspec.structs import replace
 
 from proconsul.gossip.core.memberlist import JoinDone, Keyring, LeaveDone
 from proconsul.gossip.core.serf import (
-    Coordinate,
     Member,
     MemberEvent,
     MemberEventKind,
@@ -34,6 +33,7 @@ from proconsul.gossip.core.serf import (
     SerfError,
     SnapshotAppend,
     UserEvent,
+    VivaldiCoordinate,
 )
 from proconsul.gossip.core.serf.events import KeysChanged, SerfOutput
 from proconsul.gossip.key_saver import KeySaver
@@ -59,7 +59,7 @@ from proconsul.util.clock import Rng
 CONCURRENT_JOINS_MAX = 8
 
 
-class QueryResult(Struct):
+class GossipQueryResult(Struct):
     """The nodes that acknowledged a query, and the responses by node."""
 
     acks: list[str] = field(default_factory=list)
@@ -314,7 +314,7 @@ class GossipPool:
         on_reply: Callable[[QueryReply], None] | None = None,
         *,
         enough: int | None = None,
-    ) -> QueryResult:
+    ) -> GossipQueryResult:
         """Sends a query to all nodes, and waits until it times out. Raises `SerfError`.
 
         It returns earlier once it has `enough` responses.
@@ -328,8 +328,8 @@ class GossipPool:
         params: QueryParams | None,
         on_reply: Callable[[QueryReply], None] | None,
         enough: int | None,
-    ) -> QueryResult:
-        result = QueryResult()
+    ) -> GossipQueryResult:
+        result = GossipQueryResult()
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
         def collect(reply: QueryReply) -> None:
@@ -406,12 +406,12 @@ class GossipPool:
         """Returns the member with that name, or None."""
         return self._machine().roster.get(name)
 
-    def coordinate(self) -> Coordinate | None:
+    def coordinate(self) -> VivaldiCoordinate | None:
         """Returns this node's network coordinate; None if coordinates are off."""
         client = self._machine().node.coordinates
         return client.coordinate if client is not None else None
 
-    def coordinates(self) -> dict[str, Coordinate]:
+    def coordinates(self) -> dict[str, VivaldiCoordinate]:
         """Returns the last known coordinates by node name."""
         return dict(self._machine().node.positions)
 

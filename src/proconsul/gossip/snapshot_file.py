@@ -13,7 +13,7 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
-from proconsul.gossip.core.serf.snapshot import Snapshot, replay
+from proconsul.gossip.core.serf.snapshot import SerfSnapshot, replay
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ConfigError
 
@@ -31,7 +31,7 @@ class SnapshotFile:
 
     def __init__(self, path: Path, *, rejoin_after_leave: bool) -> None:
         self.path, self._rejoin_after_leave = path, rejoin_after_leave
-        self.snapshot = Snapshot()
+        self.snapshot = SerfSnapshot()
         self._pending: list[str] = []
         self._scope = TaskScope("serf-snapshot")
         self._flusher: asyncio.Task[None] | None = None
@@ -39,7 +39,7 @@ class SnapshotFile:
         self._size = 0
         self._broken = False
 
-    async def load(self) -> Snapshot:
+    async def load(self) -> SerfSnapshot:
         """Returns the state from before the restart. Raises `ConfigError` if the file cannot be used."""
         try:
             text = await asyncio.to_thread(self._read)

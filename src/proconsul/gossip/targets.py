@@ -22,7 +22,7 @@ class TargetError(ProconsulError):
     """A join target cannot be parsed or resolved."""
 
 
-class Target(Struct, frozen=True):
+class JoinTarget(Struct, frozen=True):
     """A parsed target. `node` is empty unless the target names it (`name/host:port`)."""
 
     node: str
@@ -30,7 +30,7 @@ class Target(Struct, frozen=True):
     port: int
 
 
-def parse_target(text: str, default_port: int) -> Target:
+def parse_target(text: str, default_port: int) -> JoinTarget:
     """Parses `host`, `host:port`, `[v6]`, `[v6]:port` or `v6`, optionally after `name/`.
 
     Raises `TargetError`.
@@ -52,10 +52,10 @@ def parse_target(text: str, default_port: int) -> Target:
         port.isascii() and port.isdigit() and len(port) < 16 and 0 < int(port) < 65536
     ):
         raise TargetError(f"{text!r}: {port!r} is not a port")
-    return Target(node, host, int(port) if port else default_port)
+    return JoinTarget(node, host, int(port) if port else default_port)
 
 
-async def resolve(target: Target) -> list[Address]:
+async def resolve(target: JoinTarget) -> list[Address]:
     """Returns all addresses of the target, in the resolver's order. Raises `TargetError`."""
     try:
         return [(str(ip_address(target.host)), target.port)]

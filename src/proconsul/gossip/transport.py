@@ -34,7 +34,7 @@ BIND_ATTEMPTS = 10
 """How many random ports are tried until UDP and TCP are free on the same one."""
 
 
-class TransportError(ProconsulError):
+class GossipBindError(ProconsulError):
     """The sockets could not be opened."""
 
 
@@ -49,7 +49,7 @@ class GossipTransport(Protocol):
     async def start(self, on_packet: OnPacket, on_stream: OnStream) -> None:
         """Begins to receive. `on_stream` owns its stream until it returns.
 
-        Raises `TransportError`.
+        Raises `GossipBindError`.
         """
         ...
 
@@ -95,7 +95,7 @@ class SocketTransport:
         self._host, self._port = host, port
         self._connections_max = connections_max
         self._address: Address = (host, port)
-        self._server: tcp_server.Server | None = None
+        self._server: tcp_server.TcpServer | None = None
         self._datagrams: _DatagramTransport | None = None
         self.dropped = 0
         """Datagrams that were dropped because the socket's buffer was full."""
@@ -116,13 +116,13 @@ class SocketTransport:
                 cause = error.__cause__ if isinstance(error.__cause__, OSError) else error
                 if cause.errno != errno.EADDRINUSE or attempt + 1 == attempts:
                     reason = os.strerror(cause.errno) if cause.errno else str(error)
-                    raise TransportError(
+                    raise GossipBindError(
                         f"cannot bind gossip to {host_port((self._host, self._port))}: {reason}; is another "
                         "agent running here? See bind_addr, ports.serf_lan and ports.serf_wan"
                     ) from error
 
     async def _bind(self, on_packet: OnPacket, on_stream: OnStream) -> None:
-        self._server = tcp_server.Server(
+        self._server = tcp_server.TcpServer(
             on_stream, name="gossip", max_connections=self._connections_max
         )
         await self._server.start(self._host, self._port)

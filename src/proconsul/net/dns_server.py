@@ -25,7 +25,7 @@ from proconsul.runtime.scope import TaskScope
 
 log = logging.getLogger("proconsul.dns")
 
-Handler = Callable[[bytes, str, bool], "bytes | Coroutine[Any, Any, bytes | None] | None"]
+DnsHandler = Callable[[bytes, str, bool], "bytes | Coroutine[Any, Any, bytes | None] | None"]
 """(message, client's address, over TCP) -> the answer, None, or a coroutine that returns one of them."""
 
 BATCH = 64
@@ -52,7 +52,7 @@ _ANCILLARY_BYTES = 64
 class DnsListener:
     """Listens on UDP and TCP on the same address and port. Create it within a running loop."""
 
-    def __init__(self, handler: Handler) -> None:
+    def __init__(self, handler: DnsHandler) -> None:
         self.handler = handler
         self.scope = TaskScope("dns")
         self.streams: Counter[str] = Counter()

@@ -42,7 +42,7 @@ class ConnectError(StreamError):
 
 
 class TcpStream(asyncio.BufferedProtocol):
-    """A TCP connection as a `PushStream`. `connect` and `tcp_server.Server` create it.
+    """A TCP connection as a `PushStream`. `connect` and `tcp_server.TcpServer` create it.
 
     The first methods are those of `asyncio.BufferedProtocol`, which the event loop calls. Received bytes pass
     through the loop's `Intake` before they reach the receiver or the buffer.

@@ -15,7 +15,7 @@ from proconsul.util.address import host_port
 log = logging.getLogger("proconsul.tcp")
 
 
-class Server:
+class TcpServer:
     """A listening socket. A task runs `handler(stream)` for every accepted stream.
 
     The stream is closed when the handler returns. New connections are dropped immediately if there are more

@@ -25,11 +25,11 @@ from proconsul.util import defaults
 from proconsul.util.errors import ProconsulError
 
 
-class CertificateError(ProconsulError):
+class SigningError(ProconsulError):
     """The CA or key cannot be used to sign. The message says what to do."""
 
 
-class Role(Enum):
+class CertificateRole(Enum):
     """The purpose of a certificate. The value is the first label of its name."""
 
     SERVER = "server"
@@ -76,7 +76,7 @@ def create_ca(
 
 def create_certificate(
     ca: KeyPair,
-    role: Role,
+    role: CertificateRole,
     *,
     datacenter: str = "dc1",
     domain: str = defaults.DOMAIN,
@@ -89,7 +89,7 @@ def create_certificate(
     """Creates a certificate that is signed by `ca`.
 
     `node` adds the name `<node>.server.<datacenter>.<domain>`, with which other datacenters reach a server
-    through gateways. Raises `CertificateError` for an unusable CA, and ValueError for an invalid address.
+    through gateways. Raises `SigningError` for an unusable CA, and ValueError for an invalid address.
     """
     issuer, issuer_key = load_ca(ca)
     key = ec.generate_private_key(ec.SECP256R1())
@@ -105,9 +105,9 @@ def create_certificate(
         .add_extension(x509.SubjectAlternativeName(sans), critical=False)
     )
     usages = {
-        Role.SERVER: [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH],
-        Role.CLIENT: [ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH],
-        Role.CLI: [],
+        CertificateRole.SERVER: [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH],
+        CertificateRole.CLIENT: [ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH],
+        CertificateRole.CLI: [],
     }[role]
     if usages:
         builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
@@ -115,30 +115,30 @@ def create_certificate(
 
 
 def load_ca(ca: KeyPair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
-    """Parses a CA and checks that key and certificate belong together. Raises `CertificateError`."""
+    """Parses a CA and checks that key and certificate belong together. Raises `SigningError`."""
     try:
         certificate = x509.load_pem_x509_certificate(ca.certificate)
     except ValueError:
-        raise CertificateError(
+        raise SigningError(
             "the CA file contains no PEM certificate; use the file created by: proconsul tls ca create"
         ) from None
     try:
         key = serialization.load_pem_private_key(ca.key, password=None)
     except (ValueError, TypeError):
-        raise CertificateError(
+        raise SigningError(
             "the CA key file contains no unencrypted PEM key; use the file created by: proconsul tls ca"
             " create"
         ) from None
     if not isinstance(key, ec.EllipticCurvePrivateKey):
-        raise CertificateError("the CA key is not an elliptic curve key; create a new CA")
+        raise SigningError("the CA key is not an elliptic curve key; create a new CA")
     if certificate.public_key() != key.public_key():
-        raise CertificateError("the CA key does not belong to the CA certificate")
+        raise SigningError("the CA key does not belong to the CA certificate")
     try:
         is_ca = certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
     except x509.ExtensionNotFound:
         is_ca = False
     if not is_ca:
-        raise CertificateError(
+        raise SigningError(
             "the CA certificate is not allowed to sign others, because it is not a CA"
         )
     return certificate, key
@@ -160,9 +160,13 @@ def write_new(path: Path, data: bytes, *, secret: bool) -> None:
 
 
 def _alternative_names(
-    role: Role, name: str, node: str, dns_names: Iterable[str], ip_addresses: Iterable[str]
+    role: CertificateRole,
+    name: str,
+    node: str,
+    dns_names: Iterable[str],
+    ip_addresses: Iterable[str],
 ) -> list[x509.GeneralName]:
-    if role is Role.CLI:
+    if role is CertificateRole.CLI:
         # As in Consul, certificates for the command line have fixed names
         return [x509.DNSName(name), x509.DNSName("localhost")]
     names = [n.strip() for n in dns_names if n.strip()]

@@ -7,7 +7,7 @@ from typing import TypeAlias
 
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
-Key: TypeAlias = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
+MeshKey: TypeAlias = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
 _CURVES: dict[int, type[ec.EllipticCurve]] = {
     224: ec.SECP224R1,
@@ -19,7 +19,7 @@ _PUBLIC_EXPONENT = 65537
 _BASE_36 = "0123456789abcdefghijklmnopqrstuvwxyz"
 
 
-def generate(key_type: str = "ec", bits: int = 256) -> Key:
+def generate(key_type: str = "ec", bits: int = 256) -> MeshKey:
     """Returns a new key. RSA takes up to several seconds, so call it on a thread.
 
     Raises ValueError for a type or size that `domain.ca_config` would have refused.

@@ -30,8 +30,8 @@ from proconsul.wire.raft import (
     ENTRY_BYTES_MAX,
     MESSAGE_BYTES_MAX,
     AppendEntriesResponse,
-    Request,
-    Response,
+    RaftRequest,
+    RaftResponse,
     RpcType,
     decode_append_response,
     decode_request,
@@ -65,7 +65,7 @@ class Connection:
         """`inbound` is None for connections that this server has opened."""
         self.stream, self._inbound = stream, inbound
         self._decoder = StreamDecoder(MESSAGE_BYTES_MAX, _ITEMS_MAX, _STRING_BYTES_MAX, _ENTRIES)
-        self._last_request: tuple[bytes, Request] | None = None
+        self._last_request: tuple[bytes, RaftRequest] | None = None
         self._last_response: tuple[bytes, AppendEntriesResponse] | None = None
 
     async def _read(self) -> bytes:
@@ -75,8 +75,8 @@ class Connection:
         return data
 
     async def request(
-        self, timeout_s: float, try_handle: Callable[[Request], bool] = lambda _: False
-    ) -> Request | None:
+        self, timeout_s: float, try_handle: Callable[[RaftRequest], bool] = lambda _: False
+    ) -> RaftRequest | None:
         """Returns the next request; None if the peer has closed.
 
         Short AppendEntries are offered to `try_handle` as they arrive, and are skipped if it returns True.
@@ -98,7 +98,7 @@ class Connection:
                 value = await self._rest(decoder.next_map)
         return decode_request(kind, value)
 
-    def _offer_request(self, try_handle: Callable[[Request], bool], data: bytes) -> bool:
+    def _offer_request(self, try_handle: Callable[[RaftRequest], bool], data: bytes) -> bool:
         if self._last_request is not None and self._last_request[0] == data:
             return try_handle(self._last_request[1])
         if (fields := _single_value(data, _APPEND)) is None:
@@ -153,7 +153,7 @@ class Connection:
             size -= len(data)
             yield data
 
-    async def read_response(self, request: Request) -> Response | None:
+    async def read_response(self, request: RaftRequest) -> RaftResponse | None:
         """Returns the response to `request`. Raises `RemoteError` if it is an error."""
         error = as_text(await self.value())
         response = decode_response(request, await self.value())
@@ -199,7 +199,7 @@ class ResponseWriter:
 
     def __init__(self, stream: PushStream) -> None:
         self._stream = stream
-        self._waiting: deque[asyncio.Future[tuple[Response | None, str]]] = deque()
+        self._waiting: deque[asyncio.Future[tuple[RaftResponse | None, str]]] = deque()
         self._is_broken = False
 
     @property
@@ -207,7 +207,7 @@ class ResponseWriter:
         """True while further requests must wait, because too many responses are unsent."""
         return len(self._waiting) >= PENDING_RESPONSES_MAX or self._stream.write_paused
 
-    def add(self, response: asyncio.Future[tuple[Response | None, str]]) -> None:
+    def add(self, response: asyncio.Future[tuple[RaftResponse | None, str]]) -> None:
         """Takes a future with (response, error message). Raises `StreamError`."""
         if self._is_broken:
             raise StreamError("cannot write a response, because the Raft connection is closed")

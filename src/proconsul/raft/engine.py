@@ -16,21 +16,21 @@ from msgspec import Struct
 from proconsul.raft.applier import Applier
 from proconsul.raft.core.machine import Raft
 from proconsul.raft.core.types import (
-    Channel,
     Diverged,
-    Event,
     LeaderChanged,
-    Output,
     RaftError,
+    RaftEvent,
+    RaftOutput,
     Reply,
     Role,
     RoleChanged,
     Send,
+    SendMode,
     Transferred,
     Verified,
 )
 from proconsul.raft.errors import Halted, WriteHeldUp
-from proconsul.raft.store import DiskFull, Store
+from proconsul.raft.store import DiskFull, RaftStore
 from proconsul.raft.transport import Transport
 from proconsul.runtime.loops import EventLoop, settle
 from proconsul.runtime.scope import TaskScope
@@ -40,9 +40,9 @@ from proconsul.util.errors import ProconsulError
 from proconsul.wire.raft import (
     AppendEntriesRequest,
     InstallSnapshotRequest,
-    Request,
+    RaftRequest,
+    RaftResponse,
     RequestPreVoteRequest,
-    Response,
 )
 
 log = logging.getLogger("proconsul.raft")
@@ -74,7 +74,7 @@ class Engine:
         self,
         scope: TaskScope,
         transport: Transport,
-        store: Store,
+        store: RaftStore,
         applier: Applier,
         hooks: Hooks,
         metrics: Metrics,
@@ -89,7 +89,7 @@ class Engine:
         """Returns the time on the machine's clock."""
         self.core: Raft | None = None
         self.send_snapshot: Callable[[Send], Coroutine[Any, Any, None]] | None = None
-        self._unwritten: list[Output] = []
+        self._unwritten: list[RaftOutput] = []
         self._writing = self._pumping = self._leading = False
         self._probing: set[str] = set()
         """The addresses of leaders that may be gone."""
@@ -168,7 +168,7 @@ class Engine:
         if not self.stopped:
             self._arm_timer(core.get_timer())
 
-    def _execute(self, out: Output) -> None:
+    def _execute(self, out: RaftOutput) -> None:
         self._dispatch(out.send)
         if not self._store.blocking:
             self._store.write([out])
@@ -192,7 +192,9 @@ class Engine:
         self._writing = True
         self.disk.post(partial(self._write_on_disk_thread, batch, EventLoop(), self.now()))
 
-    def _write_on_disk_thread(self, batch: list[Output], loop: EventLoop, started: float) -> None:
+    def _write_on_disk_thread(
+        self, batch: list[RaftOutput], loop: EventLoop, started: float
+    ) -> None:
         """Writes on the disk thread. Posting the result directly is faster than a future."""
         error: Exception | None = None
         try:
@@ -201,7 +203,9 @@ class Engine:
             error = failure
         loop.post(self._after_write, error, batch, started)
 
-    def _after_write(self, error: Exception | None, batch: list[Output], started: float) -> None:
+    def _after_write(
+        self, error: Exception | None, batch: list[RaftOutput], started: float
+    ) -> None:
         self._writing = False
         name = "leader.dispatchLog" if self._leading else "rpc.appendEntries.storeLogs"
         self._metrics.sample(f"consul.raft.{name}", (self.now() - started) * 1000)
@@ -244,7 +248,7 @@ class Engine:
         self._retry = None
         self._write()
 
-    def _refuses(self, request: Request) -> bool:
+    def _refuses(self, request: RaftRequest) -> bool:
         """Returns True if the request needs the full disk.
 
         Heartbeats do not need it, and a leader must still notice that it was deposed.
@@ -253,7 +257,7 @@ class Engine:
             return False
         return not (isinstance(request, AppendEntriesRequest) and request.is_heartbeat)
 
-    def _on_durable(self, batch: list[Output]) -> None:
+    def _on_durable(self, batch: list[RaftOutput]) -> None:
         for out in batch:
             self._dispatch(out.send_durable)
         self.running().persisted(batch[-1].seq, self.now())
@@ -264,17 +268,17 @@ class Engine:
                 token = item.token
                 if isinstance(token, asyncio.Future) and not token.done():
                     token.set_result((item.response, item.error))
-            elif item.channel is Channel.PIPELINE:
+            elif item.channel is SendMode.PIPELINE:
                 assert isinstance(item.request, AppendEntriesRequest)
                 self.transport.append(
                     self.scope, item.server_id, item.address, item.request, self._timed(item)
                 )
-            elif item.channel is Channel.DIRECT:
+            elif item.channel is SendMode.DIRECT:
                 _ = self.scope.spawn("call", self._call(item))
             elif self.send_snapshot is not None:
                 _ = self.scope.spawn("send snapshot", self.send_snapshot(item))
 
-    def _on_event(self, event: Event) -> None:
+    def _on_event(self, event: RaftEvent) -> None:
         match event:
             case RoleChanged(role, term):
                 log.info("entering %s state, term %d", role.value.lower(), term)
@@ -328,10 +332,10 @@ class Engine:
             core.handle_timer(now)
         self.pump()
 
-    def done(self, rid: int) -> Callable[[Response | None], None]:
+    def done(self, rid: int) -> Callable[[RaftResponse | None], None]:
         """Returns the callback for the response to request `rid`. It gets None if the request failed."""
 
-        def done(response: Response | None) -> None:
+        def done(response: RaftResponse | None) -> None:
             if self.stopped or self.core is None:
                 return
             if response is None:
@@ -342,14 +346,14 @@ class Engine:
 
         return done
 
-    def _timed(self, send: Send) -> Callable[[Response | None], None]:
+    def _timed(self, send: Send) -> Callable[[RaftResponse | None], None]:
         """Returns `done`, extended by a metric of the follower's response time with hashicorp/raft's name."""
         done, request, started = self.done(send.rid), send.request, self.now()
         if not isinstance(request, AppendEntriesRequest):
             return done
         entries, follower = len(request.entries or ()), send.server_id
 
-        def on_response(response: Response | None) -> None:
+        def on_response(response: RaftResponse | None) -> None:
             if response is not None:
                 took_ms, metrics = (self.now() - started) * 1000, self._metrics
                 if request.is_heartbeat:
@@ -365,7 +369,7 @@ class Engine:
     async def _call(self, send: Send) -> None:
         assert send.request is not None
         done = self._timed(send)
-        response: Response | None = None
+        response: RaftResponse | None = None
         try:
             response = await self.transport.call(
                 send.server_id, send.address, send.request, self._timeout_s(send.request)
@@ -377,7 +381,7 @@ class Engine:
             )  # fmt: skip
         done(response)
 
-    def _timeout_s(self, request: Request) -> float | None:
+    def _timeout_s(self, request: RaftRequest) -> float | None:
         """Returns the timeout for the response in seconds; None for the default.
 
         The responses to these requests are useless once the next election has begun.
@@ -418,10 +422,10 @@ class Engine:
             self._probing.discard(leader)
 
     def handle(
-        self, request: Request, *, electable: bool = True
-    ) -> asyncio.Future[tuple[Response | None, str]]:
+        self, request: RaftRequest, *, electable: bool = True
+    ) -> asyncio.Future[tuple[RaftResponse | None, str]]:
         """Answers another server's request. A candidate that is not `electable` gets no vote."""
-        future: asyncio.Future[tuple[Response | None, str]]
+        future: asyncio.Future[tuple[RaftResponse | None, str]]
         future = asyncio.get_running_loop().create_future()
         if self.stopped or self.core is None:
             future.set_result((None, "raft is shut down"))

@@ -17,12 +17,12 @@ from proconsul.raft.snapshots import (
     SnapshotError,
     snapshot_directories,
 )
-from proconsul.raft.store import Store, StoreError
+from proconsul.raft.store import RaftStore, StoreError
 
 log = logging.getLogger("proconsul.raft")
 
 
-def load(store: Store, snapshots: FileSnapshotStore) -> tuple[Snapshot | None, HardState, Log]:
+def load(store: RaftStore, snapshots: FileSnapshotStore) -> tuple[Snapshot | None, HardState, Log]:
     """Returns the snapshot to start from, term and vote, and the log. Blocks.
 
     Deletes a snapshot that never had a quorum. Raises `StoreError`, `SnapshotError`, or `Compacted` if log
@@ -39,7 +39,7 @@ def load(store: Store, snapshots: FileSnapshotStore) -> tuple[Snapshot | None, H
     return snapshot, hard, Log(store, index, term)
 
 
-def _choose(store: Store, snapshots: FileSnapshotStore) -> Snapshot | None:
+def _choose(store: RaftStore, snapshots: FileSnapshotStore) -> Snapshot | None:
     apart: Snapshot | None = None
     for snapshot in snapshots.intact():
         meta = snapshot.meta

@@ -28,7 +28,7 @@ from proconsul.raft.loading import load
 from proconsul.raft.requests import Deadlines, Proposal, Requests
 from proconsul.raft.snapshots import FileSnapshotStore, Snapshot
 from proconsul.raft.snapshotter import Snapshotter
-from proconsul.raft.store import DiskFull, Store
+from proconsul.raft.store import DiskFull, RaftStore
 from proconsul.raft.transport import Transport
 from proconsul.runtime.loops import EventLoop
 from proconsul.runtime.scope import TaskScope
@@ -37,11 +37,11 @@ from proconsul.wire.raft import (
     Configuration,
     InstallSnapshotRequest,
     LogType,
-    Request,
+    RaftPeer,
+    RaftRequest,
+    RaftResponse,
     RequestPreVoteRequest,
     RequestVoteRequest,
-    Response,
-    Server,
 )
 
 if TYPE_CHECKING:
@@ -82,7 +82,7 @@ class RaftNode:
         config: NodeConfig,
         fsm: Fsm,
         transport: Transport,
-        store: Store,
+        store: RaftStore,
         snapshots: FileSnapshotStore,
         *,
         on_leadership: Callable[[bool], None] | None = None,
@@ -226,14 +226,14 @@ class RaftNode:
         """Returns hashicorp/raft's `Stats`, which Consul shows in `info` and `/v1/agent/self`."""
         return stats.collect(self._engine.running().state, self._applier, self.last_contact_s)
 
-    async def bootstrap(self, servers: Sequence[Server]) -> None:
+    async def bootstrap(self, servers: Sequence[RaftPeer]) -> None:
         """Gives a new cluster its first members. Call it with the same list on each of them.
 
         Raises `ConfigurationError` if there is already a state.
         """
         await self._raft_loop.run(self._bootstrap(servers))
 
-    async def _bootstrap(self, servers: Sequence[Server]) -> None:
+    async def _bootstrap(self, servers: Sequence[RaftPeer]) -> None:
         self._requests.bootstrap(servers)
 
     def apply(self, data: bytes, deadline: float) -> Coroutine[Any, Any, object]:
@@ -329,8 +329,8 @@ class RaftNode:
         """Serves another server's connection until it ends."""
         await self._engine.transport.serve(stream, self)
 
-    def handle(self, request: Request) -> asyncio.Future[tuple[Response | None, str]]:
-        """Answers one request (`transport.Handler`)."""
+    def handle(self, request: RaftRequest) -> asyncio.Future[tuple[RaftResponse | None, str]]:
+        """Answers one request (`transport.RaftHandler`)."""
         may_elect, electable = self._may_elect, True
         if may_elect and isinstance(request, RequestVoteRequest | RequestPreVoteRequest):
             electable = may_elect(request.candidate.decode("utf-8", "replace"))
@@ -338,12 +338,12 @@ class RaftNode:
 
     async def install(
         self, request: InstallSnapshotRequest, chunks: AsyncIterator[bytes]
-    ) -> tuple[Response | None, str]:
-        """Receives a snapshot (`transport.Handler`)."""
+    ) -> tuple[RaftResponse | None, str]:
+        """Receives a snapshot (`transport.RaftHandler`)."""
         return await self._snapshotter.install(request, chunks)
 
     def connection_lost(self, leader: str) -> None:
-        """Reports that a leader's connection ended (`transport.Handler`)."""
+        """Reports that a leader's connection ended (`transport.RaftHandler`)."""
         self._engine.connection_lost(leader)
 
     # -- proposals

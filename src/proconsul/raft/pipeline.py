@@ -11,14 +11,14 @@ from proconsul.net.stream import PushStream, StreamError
 from proconsul.raft.connection import Connection
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError, RemoteError, WireError
-from proconsul.wire.raft import AppendEntriesRequest, Response, encode_request
+from proconsul.wire.raft import AppendEntriesRequest, RaftResponse, encode_request
 
 log = logging.getLogger("proconsul.raft")
 
 _UNSOLICITED = "a response arrived without a request"
 
 
-class Encoder:
+class RequestEncoder:
     """Encodes an AppendEntries only once if several followers get the same."""
 
     def __init__(self) -> None:
@@ -34,12 +34,14 @@ class Encoder:
 class Pipeline:
     """The AppendEntries that one server has not answered yet, the oldest first."""
 
-    def __init__(self, timeout_s: float, encoder: Encoder) -> None:
+    def __init__(self, timeout_s: float, encoder: RequestEncoder) -> None:
         self.task: asyncio.Task[None] | None = None
         self._timeout_s, self._encoder = timeout_s, encoder
-        self._unsent: deque[tuple[AppendEntriesRequest, Callable[[Response | None], None]]]
+        self._unsent: deque[tuple[AppendEntriesRequest, Callable[[RaftResponse | None], None]]]
         self._unsent = deque()
-        self._sent: deque[tuple[AppendEntriesRequest, Callable[[Response | None], None]]] = deque()
+        self._sent: deque[tuple[AppendEntriesRequest, Callable[[RaftResponse | None], None]]] = (
+            deque()
+        )
         self._wake = asyncio.Event()
         self._clock = asyncio.get_running_loop().time
         self._waits_since = 0.0
@@ -48,7 +50,9 @@ class Pipeline:
         """The stream of the connection, once there is one."""
         self.closed = False
 
-    def put(self, request: AppendEntriesRequest, done: Callable[[Response | None], None]) -> None:
+    def put(
+        self, request: AppendEntriesRequest, done: Callable[[RaftResponse | None], None]
+    ) -> None:
         """Sends a request immediately, or queues it while the follower cannot accept it.
 
         Replication limits the number of requests.
@@ -64,7 +68,7 @@ class Pipeline:
         self,
         stream: PushStream,
         request: AppendEntriesRequest,
-        done: Callable[[Response | None], None],
+        done: Callable[[RaftResponse | None], None],
     ) -> None:
         if not self._sent:
             self._waits_since = self._clock()
@@ -115,7 +119,7 @@ class Pipeline:
                 response = None
             self._on_response(response)
 
-    def _on_response(self, response: Response | None) -> None:
+    def _on_response(self, response: RaftResponse | None) -> None:
         if not self._sent:
             raise WireError(_UNSOLICITED)
         self._waits_since = self._clock()

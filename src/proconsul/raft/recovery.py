@@ -10,7 +10,7 @@ import logging
 from typing import TYPE_CHECKING
 
 from proconsul.raft.core.membership import check, of_entry
-from proconsul.raft.core.types import Output, RaftError, SnapshotMeta
+from proconsul.raft.core.types import RaftError, RaftOutput, SnapshotMeta
 from proconsul.raft.errors import EntryNotApplied
 from proconsul.raft.loading import load
 from proconsul.wire.raft import Configuration, LogType
@@ -19,17 +19,17 @@ if TYPE_CHECKING:
     from proconsul.raft.applier import Fsm
     from proconsul.raft.core.log import Log
     from proconsul.raft.snapshots import FileSnapshotStore
-    from proconsul.raft.store import Store
+    from proconsul.raft.store import RaftStore
 
 log = logging.getLogger("proconsul.raft")
 
 
-def has_state(store: Store, snapshots: FileSnapshotStore) -> bool:
+def has_state(store: RaftStore, snapshots: FileSnapshotStore) -> bool:
     """Returns True if this server was ever part of a cluster."""
     return bool(store.last_index() or store.hard_state().term or snapshots.list())
 
 
-def last_members(store: Store, snapshots: FileSnapshotStore) -> Configuration:
+def last_members(store: RaftStore, snapshots: FileSnapshotStore) -> Configuration:
     """Returns the newest members that this server knows, committed or not."""
     snapshot, _, raft_log = load(store, snapshots)
     found = snapshot.meta.configuration if snapshot is not None else Configuration()
@@ -39,7 +39,7 @@ def last_members(store: Store, snapshots: FileSnapshotStore) -> Configuration:
 
 
 def recover(
-    fsm: Fsm, store: Store, snapshots: FileSnapshotStore, configuration: Configuration
+    fsm: Fsm, store: RaftStore, snapshots: FileSnapshotStore, configuration: Configuration
 ) -> int:
     """Makes `configuration` the members. Returns the last index of the state.
 
@@ -74,7 +74,7 @@ def recover(
         raise
     if last := store.last_index():
         # The old changes of members must not be applied any more.
-        store.write([Output(1, delete_to=last)])
+        store.write([RaftOutput(1, delete_to=last)])
     return index
 
 

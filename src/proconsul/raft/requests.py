@@ -16,7 +16,7 @@ from msgspec import Struct
 from proconsul.raft.core.types import ChangePending, RaftError
 from proconsul.raft.errors import ApplyTimeout
 from proconsul.runtime.loops import settle
-from proconsul.wire.raft import Configuration, LogType, Server
+from proconsul.wire.raft import Configuration, LogType, RaftPeer
 
 if TYPE_CHECKING:
     from proconsul.raft.core.membership import Change
@@ -51,7 +51,7 @@ class Requests:
         metrics.gauge("consul.raft.applied_index", engine.applier.index)
         metrics.gauge("consul.raft.fsm.pending", max(engine.applier.pending, 0))
 
-    def bootstrap(self, servers: Sequence[Server]) -> None:
+    def bootstrap(self, servers: Sequence[RaftPeer]) -> None:
         """Gives a new cluster its first members. Raises `ConfigurationError`."""
         engine = self._engine
         engine.running().bootstrap(Configuration(tuple(servers)), engine.now())

@@ -24,7 +24,7 @@ from proconsul.util.goquote import go_quote
 from proconsul.wire.raft import (
     SNAPSHOT_VERSION,
     Configuration,
-    Server,
+    RaftPeer,
     Suffrage,
     encode_peers,
 )
@@ -349,6 +349,6 @@ def _text(fields: dict[str, Any], name: str) -> str:
     return value.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
 
 
-def _server(fields: dict[str, Any]) -> Server:
+def _server(fields: dict[str, Any]) -> RaftPeer:
     suffrage = Suffrage(_number(fields, "Suffrage"))
-    return Server(suffrage, _text(fields, "ID"), _text(fields, "Address"))
+    return RaftPeer(suffrage, _text(fields, "ID"), _text(fields, "Address"))

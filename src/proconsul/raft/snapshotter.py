@@ -22,7 +22,7 @@ from proconsul.wire.raft import (
     Configuration,
     InstallSnapshotRequest,
     InstallSnapshotResponse,
-    Response,
+    RaftResponse,
     decode_configuration,
     decode_peers,
     encode_configuration,
@@ -225,7 +225,7 @@ class Snapshotter:
 
     async def install(
         self, request: InstallSnapshotRequest, chunks: AsyncIterator[bytes]
-    ) -> tuple[Response | None, str]:
+    ) -> tuple[RaftResponse | None, str]:
         """Receives a snapshot from the leader. Does not read all `chunks` if it is not needed.
 
         A snapshot that an earlier leader has begun to send is dropped, because it may never be completed. Its

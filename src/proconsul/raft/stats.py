@@ -15,10 +15,10 @@ from proconsul.wire.raft import (
 
 if TYPE_CHECKING:
     from proconsul.raft.applier import Applier
-    from proconsul.raft.core.state import State
+    from proconsul.raft.core.state import RaftState
 
 
-def collect(state: State, applier: Applier, last_contact_s: float | None) -> dict[str, str]:
+def collect(state: RaftState, applier: Applier, last_contact_s: float | None) -> dict[str, str]:
     """Returns all keys with values in Go's format.
 
     `last_contact_s` is 0 on a leader, None without contact.

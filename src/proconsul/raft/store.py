@@ -23,7 +23,7 @@ import lmdb
 
 from proconsul.raft import journal
 from proconsul.raft.core.log import MemoryLogStore
-from proconsul.raft.core.types import HardState, Output, RaftError
+from proconsul.raft.core.types import HardState, RaftError, RaftOutput
 from proconsul.raft.records import (
     FORMAT,
     FORMAT_KEY,
@@ -63,7 +63,7 @@ class DiskFull(StoreError):
     """The disk has no space for the write. Nothing was written, so it can be repeated."""
 
 
-class Store(Protocol):
+class RaftStore(Protocol):
     """Stores the log, the term and the vote of a `RaftNode`."""
 
     blocking: bool
@@ -73,7 +73,7 @@ class Store(Protocol):
     def last_index(self) -> int: ...
     def get(self, index: int) -> Entry | None: ...
     def hard_state(self) -> HardState: ...
-    def write(self, outputs: Sequence[Output]) -> None: ...
+    def write(self, outputs: Sequence[RaftOutput]) -> None: ...
     def close(self) -> None: ...
 
 
@@ -90,7 +90,7 @@ class MemoryStore(MemoryLogStore):
         """Returns term and vote."""
         return self._hard
 
-    def write(self, outputs: Sequence[Output]) -> None:
+    def write(self, outputs: Sequence[RaftOutput]) -> None:
         """Applies the changes of the outputs in order."""
         for out in outputs:
             self._hard = out.hard_state or self._hard
@@ -323,7 +323,7 @@ class LmdbStore:
             int.from_bytes(hard[:8], "big"), int.from_bytes(hard[8:16], "big"), hard[16:]
         )
 
-    def write(self, outputs: Sequence[Output]) -> None:
+    def write(self, outputs: Sequence[RaftOutput]) -> None:
         """Makes all changes of the outputs durable, or none. Blocks until they are on disk."""
         if not any(out.hard_state or out.truncate_from or out.delete_to for out in outputs):
             try:
@@ -333,7 +333,7 @@ class LmdbStore:
                 raise self._unwritable(error) from error
         self._write_all(outputs)
 
-    def _write_all(self, outputs: Sequence[Output]) -> None:
+    def _write_all(self, outputs: Sequence[RaftOutput]) -> None:
         """Writes the journal's entries and the changes of the outputs to LMDB, in one transaction."""
         while True:
             try:
@@ -368,7 +368,7 @@ class LmdbStore:
         with self._resizing:
             self._env.set_mapsize(self._env.info()["map_size"] * 2)
 
-    def _write(self, txn: Any, out: Output) -> None:
+    def _write(self, txn: Any, out: RaftOutput) -> None:
         if out.hard_state is not None:
             hard = out.hard_state
             numbers = hard.term.to_bytes(8, "big") + hard.vote_term.to_bytes(8, "big")

@@ -19,7 +19,7 @@ from proconsul.net.stream import (
 )
 from proconsul.raft.connection import Connection, ResponseWriter
 from proconsul.raft.core.pre_vote import liveness_probe
-from proconsul.raft.pipeline import Encoder, Pipeline
+from proconsul.raft.pipeline import Pipeline, RequestEncoder
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import host_port
@@ -27,15 +27,15 @@ from proconsul.util.errors import ProconsulError, RemoteError, WireError
 from proconsul.wire.raft import (
     AppendEntriesRequest,
     InstallSnapshotRequest,
-    Request,
+    RaftRequest,
+    RaftResponse,
     RequestPreVoteRequest,
-    Response,
     encode_request,
 )
 
 log = logging.getLogger("proconsul.raft")
 
-OpenStream = Callable[[str, str, float], Awaitable[PushStream]]
+StreamOpener = Callable[[str, str, float], Awaitable[PushStream]]
 """`open_stream(server_id, "ip:port", deadline)` returns a stream to that server's Raft."""
 
 TIMEOUT_S = 10.0
@@ -49,14 +49,14 @@ REFUSAL_S = 1.0
 """How long the host of a dead server may take to refuse a connection."""
 
 
-class Handler(Protocol):
+class RaftHandler(Protocol):
     """Answers incoming requests. The future gets (response, error message)."""
 
-    def handle(self, request: Request) -> asyncio.Future[tuple[Response | None, str]]: ...
+    def handle(self, request: RaftRequest) -> asyncio.Future[tuple[RaftResponse | None, str]]: ...
 
     async def install(
         self, request: InstallSnapshotRequest, chunks: AsyncIterator[bytes]
-    ) -> tuple[Response | None, str]: ...
+    ) -> tuple[RaftResponse | None, str]: ...
 
     def connection_lost(self, leader: str) -> None:
         """Reports the end of a connection on which the leader with this address had sent entries."""
@@ -66,14 +66,14 @@ class Handler(Protocol):
 class Transport:
     """Connects this server's Raft with the other servers."""
 
-    def __init__(self, open_stream: OpenStream, timeout_s: float = TIMEOUT_S) -> None:
+    def __init__(self, open_stream: StreamOpener, timeout_s: float = TIMEOUT_S) -> None:
         self._open = open_stream
         self._timeout_s = timeout_s
         self._idle: dict[tuple[str, str], list[Connection]] = {}
         self._unaware: dict[tuple[str, str], Connection] = {}
         """Idle connections to processes that do not know pre-votes."""
         self._pipelines: dict[tuple[str, str], Pipeline] = {}
-        self._encoder = Encoder()
+        self._encoder = RequestEncoder()
         self._serving: set[PushStream] = set()
         self._inbound = ByteBudget[Holder](UNFINISHED_BYTES_MAX)
         self._closed = False
@@ -87,8 +87,8 @@ class Transport:
         return Connection(await self._open(*key, deadline))
 
     async def call(
-        self, server_id: str, address: str, request: Request, timeout_s: float | None = None
-    ) -> Response | None:
+        self, server_id: str, address: str, request: RaftRequest, timeout_s: float | None = None
+    ) -> RaftResponse | None:
         """Makes one request on a pooled connection. Raises `ProconsulError` or TimeoutError.
 
         If a pooled connection turns out to be broken, it is replaced once, since every request may be
@@ -118,7 +118,7 @@ class Transport:
 
     async def _pre_vote(
         self, key: tuple[str, str], request: RequestPreVoteRequest, deadline: float
-    ) -> Response | None:
+    ) -> RaftResponse | None:
         """Returns the response to a pre-vote, or a `RequestVoteResponse` from a server without pre-votes.
 
         Before version 1.7, hashicorp/raft closes a connection with a pre-vote. The request therefore gets a
@@ -141,7 +141,7 @@ class Transport:
 
     async def _probe_liveness(
         self, key: tuple[str, str], connection: Connection, request: RequestPreVoteRequest
-    ) -> Response | None:
+    ) -> RaftResponse | None:
         """Sends a liveness probe to a server that does not know pre-votes.
 
         Keeps the connection if it answers.
@@ -160,8 +160,8 @@ class Transport:
         return response
 
     async def _exchange(
-        self, key: tuple[str, str], connection: Connection, request: Request
-    ) -> Response | None:
+        self, key: tuple[str, str], connection: Connection, request: RaftRequest
+    ) -> RaftResponse | None:
         reusable = False
         try:
             await connection.stream.write(encode_request(request))
@@ -188,7 +188,7 @@ class Transport:
         server_id: str,
         address: str,
         request: AppendEntriesRequest,
-        done: Callable[[Response | None], None],
+        done: Callable[[RaftResponse | None], None],
     ) -> None:
         """Queues an AppendEntries after the earlier ones. Calls `done(None)` if it fails."""
         key = (server_id, address)
@@ -215,7 +215,7 @@ class Transport:
         address: str,
         request: InstallSnapshotRequest,
         chunks: AsyncIterator[bytes],
-    ) -> Response | None:
+    ) -> RaftResponse | None:
         """Sends a snapshot on its own connection. The timeout grows with its size."""
         factor = max(1.0, request.size / SNAPSHOT_BYTES_PER_TIMEOUT)
         async with asyncio.timeout(self._timeout_s * factor):
@@ -243,7 +243,7 @@ class Transport:
         stream.abort()
         return False
 
-    async def serve(self, stream: PushStream, handler: Handler) -> None:
+    async def serve(self, stream: PushStream, handler: RaftHandler) -> None:
         """Serves an accepted stream until either side closes it."""
         self._serving.add(stream)
         try:
@@ -263,16 +263,16 @@ class Transport:
             stream.abort()
 
 
-async def _read(connection: Connection, handler: Handler, timeout_s: float) -> None:
+async def _read(connection: Connection, handler: RaftHandler, timeout_s: float) -> None:
     responses, leader = ResponseWriter(connection.stream), b""
 
-    def handle(request: Request) -> None:
+    def handle(request: RaftRequest) -> None:
         nonlocal leader
         if isinstance(request, AppendEntriesRequest):
             leader = request.leader
         responses.add(handler.handle(request))
 
-    def try_handle(request: Request) -> bool:
+    def try_handle(request: RaftRequest) -> bool:
         if has_capacity := not responses.is_full:
             handle(request)
         return has_capacity

@@ -28,7 +28,7 @@ AHEAD_S = 1.0
 keeps a caller that never lowers its index from spinning."""
 
 
-class Watch(Protocol):
+class Watchable(Protocol):
     """Calls back once, after a commit that may change the response."""
 
     @property
@@ -40,7 +40,7 @@ class Watch(Protocol):
     def cancel(self, callback: Callable[[], None]) -> None: ...
 
 
-Query = Callable[[], Awaitable[tuple[int, T, Watch]]]
+BlockingQuery = Callable[[], Awaitable[tuple[int, T, Watchable]]]
 """Evaluates to (index, value, watch), for the state when it is awaited or a later one. Callers with the
 same query may get the same objects until the next commit."""
 
@@ -59,7 +59,7 @@ def wait_s(requested_ns: int, limits: BlockingLimits, rng: Rng) -> float:
 
 
 async def block(
-    query: Query[T],
+    query: BlockingQuery[T],
     min_index: int,
     timeout_s: float,
     has_leader: Callable[[], bool] = lambda: True,
@@ -104,7 +104,7 @@ async def block(
             catch_up_by = loop.time() + AHEAD_S
 
 
-async def next_change(watches: Sequence[Watch], timeout_s: float | None = None) -> None:
+async def next_change(watches: Sequence[Watchable], timeout_s: float | None = None) -> None:
     """Returns once one of the watches fires, or after `timeout_s` seconds."""
     changed = asyncio.Event()
     for watch in watches:

@@ -41,7 +41,7 @@ TYPE_BYTE_TLS_INSECURE = 7
 """Like `TYPE_BYTE_TLS`, but without a client certificate (AutoEncrypt, AutoConfig)."""
 
 
-class Hop(Enum):
+class DialStage(Enum):
     """The part of the route to another datacenter at which a call failed."""
 
     UNKNOWN_DATACENTER = "unknown datacenter"
@@ -57,7 +57,7 @@ class Hop(Enum):
 class HopError(ProconsulError):
     """A call to another server failed. `str()` names the hop, the peer and the reason."""
 
-    def __init__(self, hop: Hop, datacenter: str, message: str, gateway: str = "") -> None:
+    def __init__(self, hop: DialStage, datacenter: str, message: str, gateway: str = "") -> None:
         via = f" via gateway {gateway}" if gateway else ""
         super().__init__(f"{hop.value} failed towards datacenter {datacenter!r}{via}: {message}")
         self.hop, self.datacenter, self.gateway, self.reason = hop, datacenter, gateway, message

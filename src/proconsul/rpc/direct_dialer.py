@@ -12,7 +12,7 @@ from proconsul.net.tcp import ConnectError, connect
 from proconsul.net.tls import client_handshake
 from proconsul.net.tls_config import TlsContexts
 from proconsul.net.tls_errors import TlsError
-from proconsul.rpc.dialer import TYPE_BYTE_TLS, Destination, Hop, HopError, Purpose
+from proconsul.rpc.dialer import TYPE_BYTE_TLS, Destination, DialStage, HopError, Purpose
 from proconsul.util import defaults
 from proconsul.util.address import host_port
 
@@ -37,24 +37,24 @@ class DirectDialer:
         """Connects to the server's address. Raises `HopError`, also for WAN gossip, which needs a gateway."""
         if purpose.type_byte is None:
             raise HopError(
-                Hop.RPC, to.datacenter, f"{purpose.alpn} exists through mesh gateways only"
+                DialStage.RPC, to.datacenter, f"{purpose.alpn} exists through mesh gateways only"
             )
         local = (self._source, 0) if self._source else None
         try:
             stream: PushStream = await connect(to.address, deadline, local)
         except ConnectError as error:
-            raise HopError(Hop.DIAL, to.datacenter, str(error)) from error
+            raise HopError(DialStage.DIAL, to.datacenter, str(error)) from error
         try:
             stream = await self._secured(stream, to, deadline)
             await stream.write(bytes((purpose.type_byte,)))
         except TlsError as error:
-            raise HopError(Hop.TLS, to.datacenter, f"{_name(to)}: {error}") from error
+            raise HopError(DialStage.TLS, to.datacenter, f"{_name(to)}: {error}") from error
         except StreamError as error:
-            raise HopError(Hop.DIAL, to.datacenter, f"{_name(to)}: {error}") from error
+            raise HopError(DialStage.DIAL, to.datacenter, f"{_name(to)}: {error}") from error
         except ValueError as error:
             stream.abort()
             reason = f"{_name(to)}: its datacenter cannot be part of a server name: {error}"
-            raise HopError(Hop.TLS, to.datacenter, reason) from error
+            raise HopError(DialStage.TLS, to.datacenter, reason) from error
         except BaseException:
             stream.abort()
             raise

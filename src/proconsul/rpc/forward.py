@@ -33,7 +33,7 @@ from proconsul.rpc.expansion import Admission, decoded_answer
 from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.read_batching import ReadBatcher
-from proconsul.rpc.table import Call, Endpoint, EndpointTable, Method, RequestT, ResponseT, Route
+from proconsul.rpc.table import Call, Endpoint, EndpointTable, Method, RequestT, ResponseT, Routing
 from proconsul.rpc.token_watches import TokenWatches
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.clients import BUSY, BusyError, client
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from proconsul.telemetry.metrics import Metrics
     from proconsul.util.clock import Rng
 
-Send: TypeAlias = Callable[[bytes], Awaitable[bytes]]
+SendBody: TypeAlias = Callable[[bytes], Awaitable[bytes]]
 
 HOLD_STEP_FRACTION = 16
 SUPERSEDED_S = 0.5
@@ -278,12 +278,12 @@ class Forwarder:
 
     def _answers(self, method: Method, request: Any) -> bool:
         """Returns True if this server can answer the request itself, as things are now."""
-        if method.route is Route.HERE:
+        if method.route is Routing.HERE:
             return True
         datacenter = getattr(request, method.datacenter_field)
         if datacenter not in ("", self._config.datacenter):
             return False
-        if method.route is Route.DATACENTER:
+        if method.route is Routing.DATACENTER:
             return True
         server = self._server
         if method.is_read and request.allow_stale and server.heard_from_leader():
@@ -310,7 +310,7 @@ class Forwarder:
         if endpoint.prepare is not None:
             request = endpoint.prepare(request)
         primary = self._config.primary_datacenter
-        if endpoint.method.route is Route.PRIMARY and request.datacenter != primary:
+        if endpoint.method.route is Routing.PRIMARY and request.datacenter != primary:
             return msgspec.structs.replace(request, datacenter=primary)
         return request
 
@@ -393,7 +393,7 @@ class Forwarder:
         `body` is the encoded request, or empty if it has not been encoded yet.
         """
         method = endpoint.method
-        routed = method.route is not Route.HERE
+        routed = method.route is not Routing.HERE
         datacenter = getattr(request, method.datacenter_field) if routed else ""
         if datacenter not in ("", self._config.datacenter):
             if (stripped := self._without_local_token(request)) is not request:
@@ -444,7 +444,12 @@ class Forwarder:
             return
 
     def _forwarded(
-        self, method: Method, request: Any, body: bytes, send: Send, source: tuple[str, int] | None
+        self,
+        method: Method,
+        request: Any,
+        body: bytes,
+        send: SendBody,
+        source: tuple[str, int] | None,
     ) -> Awaitable[bytes]:
         """Returns the answer to `send(body)`. Equal reads that do not block share a request."""
         if getattr(request, "min_query_index", 0):
@@ -453,7 +458,7 @@ class Forwarder:
             return send(body)
         return self._batcher.read((method.name, body), partial(send, body))
 
-    async def _blocking(self, send: Send, body: bytes, source: tuple[str, int] | None) -> bytes:
+    async def _blocking(self, send: SendBody, body: bytes, source: tuple[str, int] | None) -> bytes:
         """Forwards a blocking query of the current client. Raises `BusyError` if too many wait already."""
         # The address counts even without a token, because all agents watch the CA's roots without one.
         owner = client.get(), source[0] if source else ""

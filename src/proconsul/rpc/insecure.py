@@ -16,7 +16,7 @@ from proconsul.net.tls import client_handshake
 from proconsul.net.tls_config import TlsContexts
 from proconsul.net.tls_errors import TlsError
 from proconsul.rpc.connection import RpcClientStream
-from proconsul.rpc.dialer import TYPE_BYTE_TLS_INSECURE, Destination, Hop, HopError
+from proconsul.rpc.dialer import TYPE_BYTE_TLS_INSECURE, Destination, DialStage, HopError
 from proconsul.rpc.server_session import Dispatch
 from proconsul.rpc.table import UnknownMethod
 
@@ -53,15 +53,15 @@ class InsecureCaller:
         try:
             stream: PushStream = await connect(to.address, deadline, local)
         except ConnectError as error:
-            raise HopError(Hop.DIAL, to.datacenter, str(error)) from error
+            raise HopError(DialStage.DIAL, to.datacenter, str(error)) from error
         try:
             secure = await self._secured(stream, to, deadline)
             async with asyncio.timeout_at(deadline):
                 return await RpcClientStream(secure, RESPONSE_BYTES_MAX).call(method, body)
         except TlsError as error:
-            raise HopError(Hop.TLS, to.datacenter, str(error)) from error
+            raise HopError(DialStage.TLS, to.datacenter, str(error)) from error
         except StreamError as error:
-            raise HopError(Hop.DIAL, to.datacenter, str(error)) from error
+            raise HopError(DialStage.DIAL, to.datacenter, str(error)) from error
         finally:
             stream.abort()
 

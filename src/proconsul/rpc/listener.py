@@ -24,7 +24,7 @@ from proconsul.domain.server_names import is_server_name, server_name
 from proconsul.net.buffer import StreamError
 from proconsul.net.stream import PeerInfo, PushStream
 from proconsul.net.tcp import TcpStream
-from proconsul.net.tcp_server import Server
+from proconsul.net.tcp_server import TcpServer
 from proconsul.net.tls import TlsStream, server_handshake
 from proconsul.net.tls_config import TlsContexts
 from proconsul.net.tls_errors import TlsError
@@ -108,7 +108,7 @@ class RpcListener:
         self._streams = ConnectionLimiter(0)
         """Counts multiplexed streams by the keys of `limiter`, on the main loop."""
         self._moves = asyncio.Semaphore(MOVES_MAX)
-        self._server = Server(self._handle, name="rpc", admit=self._admit)
+        self._server = TcpServer(self._handle, name="rpc", admit=self._admit)
 
     async def start(self, host: str, port: int) -> None:
         """Listens on (host, port). Raises `OSError`."""

@@ -33,7 +33,7 @@ from proconsul.rpc.table import (
     Method,
     RequestT,
     ResponseT,
-    Route,
+    Routing,
 )
 
 
@@ -51,14 +51,14 @@ class RaftStats(GoStruct, frozen=True, gc=False):
 
 _LARGE: Any = {"request_bytes_max": LARGE_REQUEST_BYTES_MAX}
 _VALUES: Any = {**_LARGE, "has_values": True}
-_HERE, _DC, _PRIMARY = Route.HERE, Route.DATACENTER, Route.PRIMARY
+_HERE, _DC, _PRIMARY = Routing.HERE, Routing.DATACENTER, Routing.PRIMARY
 
 
 def _write(
     name: str,
     request: TypeForm[RequestT],
     response: TypeForm[ResponseT],
-    route: Route = Route.LEADER,
+    route: Routing = Routing.LEADER,
     **options: Any,
 ) -> Method[RequestT, ResponseT]:
     return Method(name, request, response, route, is_read=False, **options)

@@ -31,7 +31,7 @@ SERVERS_MAX = 3
 PROBED_MAX = 256
 """How many datacenters are probed at once. Gossip may report thousands of invented ones as failed."""
 
-Ping = Callable[[Destination, float], Awaitable[bool]]
+PingDestination = Callable[[Destination, float], Awaitable[bool]]
 """Returns True if the server answers before the deadline (event loop's clock)."""
 
 
@@ -42,7 +42,7 @@ class Outages:
         self,
         scope: TaskScope,
         servers: Callable[[str], Sequence[Destination]],
-        ping: Ping,
+        ping: PingDestination,
         on_end: Callable[[str], None],
     ) -> None:
         """`servers(datacenter)` returns the servers to probe. The probes run in `scope`.

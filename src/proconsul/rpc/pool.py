@@ -35,7 +35,7 @@ DIAL_TIMEOUT_S = 10.0
 BROKEN_MAX = 1024
 """How many servers are remembered because their connection broke."""
 
-Key: TypeAlias = tuple[Destination, int]
+ConnectionKey: TypeAlias = tuple[Destination, int]
 """A server and the number of a connection to it. A number is used only while the lower ones are full."""
 
 
@@ -53,10 +53,10 @@ class ConnectionPool:
         """`on_reconnected` is called after a server whose connection broke has been dialled again."""
         self._dialer, self._metrics, self._idle_s = dialer, metrics, idle_s
         self._on_reconnected = on_reconnected
-        self._connections: dict[Key, PooledConnection] = {}
-        self._broken: dict[Key, None] = {}
+        self._connections: dict[ConnectionKey, PooledConnection] = {}
+        self._broken: dict[ConnectionKey, None] = {}
         self._retired: list[PooledConnection] = []
-        self._dials: dict[Key, asyncio.Task[PooledConnection | ProconsulError]] = {}
+        self._dials: dict[ConnectionKey, asyncio.Task[PooledConnection | ProconsulError]] = {}
         self._scope = TaskScope("rpc-pool")
         self._reaper: asyncio.Task[None] | None = None
         self._closed = False
@@ -115,7 +115,7 @@ class ConnectionPool:
         Perhaps nothing answers at an old address any more, and a call would only notice by its timeout.
         """
 
-        def is_old(key: Key) -> bool:
+        def is_old(key: ConnectionKey) -> bool:
             known, _ = key
             same = (known.datacenter, known.node) == (to.datacenter, to.node)
             return same and known.address != to.address
@@ -145,7 +145,7 @@ class ConnectionPool:
             number += 1
         return connection
 
-    async def _connect(self, key: Key, deadline: float) -> PooledConnection:
+    async def _connect(self, key: ConnectionKey, deadline: float) -> PooledConnection:
         """Returns a usable connection. If several callers need a new one, they share one dial."""
         to, connection = key[0], self._connections.get(key)
         if connection is not None and connection.usable:
@@ -169,7 +169,7 @@ class ConnectionPool:
             raise result.with_traceback(None)
         return result
 
-    async def _dial_shared(self, key: Key) -> PooledConnection | ProconsulError:
+    async def _dial_shared(self, key: ConnectionKey) -> PooledConnection | ProconsulError:
         try:
             return await self._dial(key)
         except ProconsulError as error:
@@ -177,7 +177,7 @@ class ConnectionPool:
         finally:
             self._dials.pop(key, None)
 
-    async def _dial(self, key: Key) -> PooledConnection:
+    async def _dial(self, key: ConnectionKey) -> PooledConnection:
         to, loop = key[0], asyncio.get_running_loop()
         stream = await self._dialer.dial(to, Purpose.RPC_MULTI, loop.time() + DIAL_TIMEOUT_S)
         self._metrics.incr("consul.rpc.pool.dial", labels=(("datacenter", to.datacenter),))

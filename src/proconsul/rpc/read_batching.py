@@ -17,7 +17,7 @@ from proconsul.util.errors import ProconsulError
 BATCH_S = 0.01
 """How long reads wait for the end of an earlier one. A slow response does not hold up all that follow."""
 
-Key: TypeAlias = tuple[str, bytes]
+ReadKey: TypeAlias = tuple[str, bytes]
 """The method and the encoded request, which includes the token and the datacenter."""
 
 
@@ -25,12 +25,12 @@ class ReadBatcher:
     """The reads that are in flight to other servers, and those that wait to be sent."""
 
     def __init__(self) -> None:
-        self._in_flight: dict[Key, asyncio.Future[None]] = {}
+        self._in_flight: dict[ReadKey, asyncio.Future[None]] = {}
         """For the latest request: done once the next one may be sent. Only its sender waits for that."""
-        self._next: dict[Key, list[asyncio.Future[bytes | None]]] = {}
+        self._next: dict[ReadKey, list[asyncio.Future[bytes | None]]] = {}
         """Callers that share the next request, besides its sender."""
 
-    async def read(self, key: Key, send: Callable[[], Awaitable[bytes]]) -> bytes:
+    async def read(self, key: ReadKey, send: Callable[[], Awaitable[bytes]]) -> bytes:
         """Returns what `send()` returns, or the response to an equal request that was sent after this call.
 
         Raises the errors of `send()`.
@@ -42,7 +42,7 @@ class ReadBatcher:
                 return response
         return await self._send(key, send)
 
-    async def _send(self, key: Key, send: Callable[[], Awaitable[bytes]]) -> bytes:
+    async def _send(self, key: ReadKey, send: Callable[[], Awaitable[bytes]]) -> bytes:
         loop = asyncio.get_running_loop()
         over: asyncio.Future[None] = loop.create_future()
         others: list[asyncio.Future[bytes | None]] = []
@@ -71,7 +71,10 @@ class ReadBatcher:
                 loop.call_soon(_settle, others, response, failure)
 
     async def _gather(
-        self, key: Key, others: list[asyncio.Future[bytes | None]], earlier: asyncio.Future[None]
+        self,
+        key: ReadKey,
+        others: list[asyncio.Future[bytes | None]],
+        earlier: asyncio.Future[None],
     ) -> None:
         """Lets equal reads join until the earlier request is over, or has taken too long."""
         self._next[key] = others

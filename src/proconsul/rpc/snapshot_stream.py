@@ -37,14 +37,14 @@ UNANSWERED_MAX, UNANSWERED_OF_CLIENT_MAX = 8, 2
 """How many requests of one agent wait for the response of another server, and how many of one client."""
 
 
-class Answer:
+class SnapshotBody:
     """Bytes that are still to come. Read them to the end, or call `aclose` to release their source."""
 
     def __init__(self, read: Callable[[], Awaitable[bytes]], close: Callable[[], None]) -> None:
         """`read` returns b"" at the end. `close` never raises and may be called twice."""
         self._read, self._close = read, close
 
-    def __aiter__(self) -> Answer:
+    def __aiter__(self) -> SnapshotBody:
         return self
 
     async def __anext__(self) -> bytes:
@@ -64,7 +64,7 @@ class SnapshotCaller(Protocol):
 
     async def snapshot(
         self, request: SnapshotRequest, body: AsyncIterator[bytes]
-    ) -> tuple[SnapshotResponse, Answer]:
+    ) -> tuple[SnapshotResponse, SnapshotBody]:
         """Returns the response and the bytes, which the caller must read to the end or close."""
         ...
 
@@ -111,7 +111,7 @@ class SnapshotRelay:
 
     async def call(
         self, to: Destination, request: SnapshotRequest, body: AsyncIterator[bytes]
-    ) -> tuple[SnapshotResponse, Answer]:
+    ) -> tuple[SnapshotResponse, SnapshotBody]:
         """Waits for a slot of the current `client`, and sends the request.
 
         Raises `HopError` (nothing was sent), `BusyError`, `TransportError` or `SnapshotFailed`.
@@ -132,7 +132,7 @@ async def call(
     request: SnapshotRequest,
     body: AsyncIterator[bytes],
     deadline: float,
-) -> tuple[SnapshotResponse, Answer]:
+) -> tuple[SnapshotResponse, SnapshotBody]:
     """Sends the request to another server. `deadline` limits only dialling.
 
     Raises `HopError` (nothing was sent), `TransportError` or `SnapshotFailed`.
@@ -156,7 +156,7 @@ async def call(
     async def read() -> bytes:
         return held.pop() if held else await stream.read(READ_BYTES)
 
-    return response, Answer(read, stream.abort)
+    return response, SnapshotBody(read, stream.abort)
 
 
 async def _exchange(stream: Stream, body: AsyncIterator[bytes]) -> tuple[bytes, bytes]:

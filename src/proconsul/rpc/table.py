@@ -30,7 +30,7 @@ LARGE_REQUEST_BYTES_MAX = (8 << 20) + (64 << 10)
 """The limit for requests with many rows or values: the largest command in the log, and its envelope."""
 
 
-class Route(Enum):
+class Routing(Enum):
     """Which server answers."""
 
     HERE = auto()
@@ -75,7 +75,7 @@ class Method(Struct, Generic[RequestT, ResponseT], frozen=True, eq=False):
     name: str
     request: TypeForm[RequestT]
     response: TypeForm[ResponseT]
-    route: Route = Route.LEADER
+    route: Routing = Routing.LEADER
     is_read: bool = True
     datacenter_field: str = "datacenter"
     """The request's field with the datacenter that should answer."""

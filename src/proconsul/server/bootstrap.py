@@ -18,7 +18,7 @@ from proconsul.rpc.pool import ConnectionPool
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
-from proconsul.wire.raft import Server, Suffrage
+from proconsul.wire.raft import RaftPeer, Suffrage
 
 log = logging.getLogger("proconsul.server")
 
@@ -51,10 +51,10 @@ def may_bootstrap(servers: Sequence[ServerMeta], expect: int, datacenter: str) -
     return voters >= expect
 
 
-def first_configuration(servers: Sequence[ServerMeta], datacenter: str) -> list[Server]:
+def first_configuration(servers: Sequence[ServerMeta], datacenter: str) -> list[RaftPeer]:
     """Returns the first configuration. It is the same on every server that computes it."""
     return [
-        Server(
+        RaftPeer(
             suffrage=Suffrage.NONVOTER if server.non_voter else Suffrage.VOTER,
             id=server.id,
             address=host_port(server.address),

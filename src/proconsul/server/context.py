@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from proconsul.server.readiness import Readiness
     from proconsul.state.store import Store
     from proconsul.telemetry.metrics import Metrics
-    from proconsul.wire.raft import Server as RaftServer
+    from proconsul.wire.raft import RaftPeer
 
 APPLY_S = 30.0
 COMMAND_BYTES_MAX = 8 << 20
@@ -67,7 +67,7 @@ class ServerContext:
         scope: TaskScope,
         call: RpcCaller,
         call_datacenter: CallDatacenter,
-        servers_for: Callable[[Iterable[RaftServer]], list[ServerMeta]],
+        servers_for: Callable[[Iterable[RaftPeer]], list[ServerMeta]],
     ) -> None:
         self.config, self.metrics = config, metrics
         self.datacenter = config.identity.datacenter

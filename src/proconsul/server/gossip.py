@@ -23,7 +23,7 @@ from proconsul.server.tags import server_tags
 if TYPE_CHECKING:
     from proconsul.rpc.pool import ConnectionPool
     from proconsul.server.context import ServerContext
-    from proconsul.wire.raft import Server as RaftServer
+    from proconsul.wire.raft import RaftPeer
 
 log = logging.getLogger("proconsul.server")
 
@@ -114,7 +114,7 @@ class ServerGossip:
         names = self._lan_index.names()
         return self._servers_named(names) if names is not None else None
 
-    def servers_for(self, peers: Iterable[RaftServer]) -> list[ServerMeta]:
+    def servers_for(self, peers: Iterable[RaftPeer]) -> list[ServerMeta]:
         """Returns the servers of this datacenter, alive or not, that have the ID or address of a peer."""
         return self._servers_named(self._lan_index.names_for((p.id, p.address) for p in peers))
 

@@ -100,7 +100,7 @@ class LeaderRoutines:
             log.error("failed to transfer leadership: %s", error)
 
 
-class Leadership:
+class ServerLeadership:
     """Starts the leader routines when this server wins an election, and ends them when it loses."""
 
     def __init__(

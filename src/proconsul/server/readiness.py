@@ -17,7 +17,7 @@ VERIFY_S = 10.0
 
 
 class Readiness:
-    """How complete the state of a server is. `leader.Leadership` keeps this up to date."""
+    """How complete the state of a server is. `leader.ServerLeadership` keeps this up to date."""
 
     def __init__(self, raft: RaftNode, on_whole: Callable[[], None]) -> None:
         """`on_whole()` is called when `is_whole` becomes true."""

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, TypeVar
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import DomainError
 from proconsul.domain.options import QueryMeta, QueryOptions
-from proconsul.rpc.blocking import Query, block, wait_s
+from proconsul.rpc.blocking import BlockingQuery, block, wait_s
 from proconsul.rpc.dependencies import current
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.context import ServerContext
@@ -120,7 +120,9 @@ async def _make_consistent(context: ServerContext, options: QueryOptions) -> Non
         await context.consistent_read()
 
 
-async def _blocked(context: ServerContext, options: QueryOptions, query: Query[T]) -> tuple[int, T]:
+async def _blocked(
+    context: ServerContext, options: QueryOptions, query: BlockingQuery[T]
+) -> tuple[int, T]:
     timeout = wait_s(options.max_query_time_ns, context.blocking_limits, context.rng)
     context.metrics.shift("consul.rpc.queries_blocking", 1)
     try:

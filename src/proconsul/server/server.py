@@ -37,7 +37,7 @@ from proconsul.server.config import ServerConfig
 from proconsul.server.context import ServerContext
 from proconsul.server.federation_states.port import FederationPort
 from proconsul.server.fsm import RaftFsm
-from proconsul.server.leader import LeaderRoutines, Leadership
+from proconsul.server.leader import LeaderRoutines, ServerLeadership
 from proconsul.server.network import ServerNetwork
 from proconsul.server.operator import peers_file
 from proconsul.server.operator.snapshots import Snapshots
@@ -49,8 +49,7 @@ from proconsul.server.subsystems import subsystems
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError, ProconsulError
-from proconsul.wire.raft import Server as RaftServer
-from proconsul.wire.raft import Suffrage
+from proconsul.wire.raft import RaftPeer, Suffrage
 
 if TYPE_CHECKING:
     from proconsul.net.stream import PushStream
@@ -122,7 +121,7 @@ class Server:
         self.views = RaftViews(self.raft, network.gossip.servers_for)
         self.federation_port = FederationPort(self.context, network, self.routes, self.tls)
         self.subsystems = subsystems(self)
-        self.leadership = Leadership(self._scope, self.readiness, self._leader_routines)
+        self.leadership = ServerLeadership(self._scope, self.readiness, self._leader_routines)
         self.snapshots = Snapshots(
             self.context, self.raft, self.routes, self.leadership, network.dialer
         )
@@ -213,9 +212,7 @@ class Server:
         config = self.config
         alone = config.bootstrap or config.data_dir is None  # dev mode, as in Consul
         if alone and not self.raft.has_state:
-            me = RaftServer(
-                Suffrage.VOTER, config.identity.node_id, host_port(config.rpc_advertise)
-            )
+            me = RaftPeer(Suffrage.VOTER, config.identity.node_id, host_port(config.rpc_advertise))
             await self.raft.bootstrap([me])
         await self.network.start(self._scope, self.port.limiter)
         _ = self._scope.supervise("metrics", self._measure)

@@ -19,7 +19,7 @@ from proconsul.server.kv.endpoints import key_value_store
 from proconsul.server.operator.endpoints import operator
 from proconsul.server.queries.endpoints import prepared_queries
 from proconsul.server.replication.endpoints import replication
-from proconsul.server.reports.endpoints import Relay, reports
+from proconsul.server.reports.endpoints import ReportRelay, reports
 from proconsul.server.sessions.endpoints import sessions
 from proconsul.server.subsystem import Subsystem
 
@@ -46,7 +46,7 @@ def subsystems(server: Server) -> list[Subsystem]:
     replicators = {
         kind: loop for subsystem in found for kind, loop in subsystem.replicators.items()
     }
-    relay, port = Relay(context, network.router, server.routes), server.federation_port
+    relay, port = ReportRelay(context, network.router, server.routes), server.federation_port
     return [
         *found,
         replication(context, replicators),

@@ -30,7 +30,7 @@ class ChunkState(GoStruct, frozen=True, gc=False):
     chunk_map: dict[int, list[_Chunk | None]] | None = None
 
 
-class Chunker:
+class ChunkAssembler:
     """Collects chunks until an operation is whole."""
 
     __slots__ = ("_ops", "_term")

@@ -38,7 +38,7 @@ from proconsul.state import (
     txn,
 )
 from proconsul.state.catalog import checks, nodes, services
-from proconsul.state.chunking import Chunker
+from proconsul.state.chunking import ChunkAssembler
 from proconsul.state.errors import FsmError, StateError
 from proconsul.state.store import Store, set_autopilot
 from proconsul.state.transaction import Transaction
@@ -49,7 +49,7 @@ from proconsul.wire.msgpack_depth import cut_deep_values
 class _TxnFailedError(Exception):
     """Carries a transaction's errors out of the write, which thereby is undone."""
 
-    def __init__(self, outcome: txn.Outcome) -> None:
+    def __init__(self, outcome: txn.TxnOutcome) -> None:
         super().__init__("transaction failed")
         self.outcome = outcome
 
@@ -61,7 +61,7 @@ class Fsm:
         self.store = Store()
         self._written = self.store
         """The store that commands change. It differs from `store` only during a rebuild."""
-        self._chunker = Chunker()
+        self._chunker = ChunkAssembler()
 
     def apply(self, index: int, data: bytes, extensions: bytes = b"", term: int = 0) -> object:
         """Applies one committed entry and returns its result, a `StateError` if it was refused.
@@ -99,7 +99,7 @@ class Fsm:
 
     def rebuild(self) -> Callable[[], None]:
         """Continues with an empty state. Readers see the old one until the returned function is called."""
-        self._written, self._chunker = Store(), Chunker()
+        self._written, self._chunker = Store(), ChunkAssembler()
 
         def publish() -> None:
             self._written.tables.index = self._written.index_rows()
@@ -175,7 +175,7 @@ def _tombstone(tx: Transaction, request: TombstoneRequest) -> None:
     kv.reap_tombstones(tx, request.reap_index)
 
 
-def _txn(tx: Transaction, request: TxnRequest) -> txn.Outcome:
+def _txn(tx: Transaction, request: TxnRequest) -> txn.TxnOutcome:
     outcome = txn.apply(tx, request.ops or [])
     if outcome.errors:
         raise _TxnFailedError(outcome)

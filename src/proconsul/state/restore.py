@@ -28,9 +28,9 @@ from proconsul.domain.session import Session
 from proconsul.state import config_entries, connect, coordinates, federation, kv, sessions
 from proconsul.state.acl import BOOTSTRAP
 from proconsul.state.catalog import nodes
-from proconsul.state.chunking import Chunker
+from proconsul.state.chunking import ChunkAssembler
 from proconsul.state.errors import FsmError, StateError
-from proconsul.state.snapshot import Header, IndexEntry
+from proconsul.state.snapshot import IndexEntry, SnapshotHeader
 from proconsul.state.table import TABLES, TOKENS
 from proconsul.state.tables import (
     CA_PROVIDER,
@@ -50,7 +50,7 @@ _BATCH_RECORDS = 1024
 """The records of one transaction. This bounds its undo log."""
 
 
-def load(chunks: Iterable[bytes]) -> tuple[Tables, Chunker]:
+def load(chunks: Iterable[bytes]) -> tuple[Tables, ChunkAssembler]:
     """Reads a snapshot into new tables.
 
     Raises `FsmError` if it is damaged, truncated or has a record of unknown type.
@@ -64,9 +64,9 @@ def load(chunks: Iterable[bytes]) -> tuple[Tables, Chunker]:
     raise FsmError(problem)  # without the original traceback, which refers to all rows
 
 
-def _load(batches: Iterator[list[bytes]]) -> tuple[Tables, Chunker]:
-    tables, chunker = Tables(), Chunker()
-    index = decode_large(next(batches)[0], Header).last_index
+def _load(batches: Iterator[list[bytes]]) -> tuple[Tables, ChunkAssembler]:
+    tables, chunker = Tables(), ChunkAssembler()
+    index = decode_large(next(batches)[0], SnapshotHeader).last_index
     for records in batches:
         tx = Transaction(tables, index, preserve=True)
         _keys(tx, [record for record in records if record[0] == MessageType.KVS])
@@ -122,7 +122,7 @@ def split_records(chunks: Iterable[bytes]) -> Iterator[list[bytes]]:
                 raise WireError("the header is nested too deeply") from None
             yield records
             rest = cut_deep_values(b"".join((*begun, chunk[start:], *chunks)))
-            yield from islice(split_records((encode(Header()), rest)), 1, None)
+            yield from islice(split_records((encode(SnapshotHeader()), rest)), 1, None)
             return
         except (ValueError, TypeError, OverflowError, RecursionError) as error:
             raise WireError(f"malformed msgpack: {str(error)[:160]}") from error
@@ -156,7 +156,7 @@ def _keys(tx: Transaction, records: list[bytes]) -> None:
     tx.t.kvs.extend(rows)
 
 
-def _restore(tx: Transaction, chunker: Chunker, number: int, body: memoryview) -> None:
+def _restore(tx: Transaction, chunker: ChunkAssembler, number: int, body: memoryview) -> None:
     try:
         type_ = MessageType(number)
     except ValueError:

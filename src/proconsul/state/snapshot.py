@@ -20,7 +20,7 @@ from proconsul.domain.federation import FEDERATION_UPSERT, FederationStateReques
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType
 from proconsul.state import config_entries, table
-from proconsul.state.chunking import Chunker
+from proconsul.state.chunking import ChunkAssembler
 from proconsul.state.read_snapshots import ReadSnapshot
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import NodeRows, Tables
@@ -38,16 +38,16 @@ class IndexEntry(GoStruct, frozen=True, gc=False):
     value: int = 0
 
 
-class Header(GoStruct, frozen=True, gc=False):
+class SnapshotHeader(GoStruct, frozen=True, gc=False):
     """What a snapshot begins with."""
 
     last_index: int = 0
 
 
-def dump(tables: Tables, indexes: dict[str, int], chunker: Chunker) -> Iterator[bytes]:
+def dump(tables: Tables, indexes: dict[str, int], chunker: ChunkAssembler) -> Iterator[bytes]:
     """The snapshot in chunks of about 64 KiB; later writes do not show in it."""
     records = _records(tables, indexes, chunker)
-    return _chunks(encode(Header(max(tables.index.values(), default=0))), records)
+    return _chunks(encode(SnapshotHeader(max(tables.index.values(), default=0))), records)
 
 
 def _chunks(header: bytes, records: list[Iterator[tuple[MessageType, bytes]]]) -> Iterator[bytes]:
@@ -63,7 +63,7 @@ def _chunks(header: bytes, records: list[Iterator[tuple[MessageType, bytes]]]) -
 
 
 def _records(
-    t: Tables, indexes: dict[str, int], chunker: Chunker
+    t: Tables, indexes: dict[str, int], chunker: ChunkAssembler
 ) -> list[Iterator[tuple[MessageType, bytes]]]:
     """One group after the other, in Consul's order. Copies happen here, encoding later."""
     states = [

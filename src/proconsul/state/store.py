@@ -101,7 +101,7 @@ class Store:
         self._watches.fire(tx.touched, tx.trees)
         return result
 
-    def read_transaction(self, ops: list[TxnOp]) -> txn.Outcome:
+    def read_transaction(self, ops: list[TxnOp]) -> txn.TxnOutcome:
         """Run operations on the state as it is; whatever they would write does not stay."""
         tx = Transaction(self._tables, self.last_index())
         try:

@@ -55,9 +55,9 @@ GatewayKey = tuple[str, str, int]
 """(gateway, service, port), names in lower case."""
 
 
-Instances = dict[str, CheckServiceNode]
+InstancesByKey = dict[str, CheckServiceNode]
 
-NodeRows = tuple[Node, dict[str, NodeService], dict[str, HealthCheck], Instances]
+NodeRows = tuple[Node, dict[str, NodeService], dict[str, HealthCheck], InstancesByKey]
 """A node with its services and checks, and what queries have made of these, by service."""
 
 
@@ -134,7 +134,7 @@ class Tables:
         self.check_services: dict[str, dict[InstanceKey, None]] = {}
         self.node_keys: SortedRows[bool] = SortedRows()
         """The keys of `nodes` in order."""
-        self.instances: dict[str, Instances] = {}
+        self.instances: dict[str, InstancesByKey] = {}
         """By node: services with node and checks, kept from the first query until any of it changes."""
         # The snapshots refer to these tables and not to `self`: the cycle would keep a replaced state alive.
         of_nodes = (self.nodes, self.services, self.checks, self.instances)
@@ -193,7 +193,7 @@ def _rows_of_node(
     nodes: dict[str, Node],
     services: dict[str, dict[str, NodeService]],
     checks: dict[str, dict[str, HealthCheck]],
-    instances: dict[str, Instances],
+    instances: dict[str, InstancesByKey],
     key: str,
 ) -> NodeRows | None:
     """The tables' own groups of rows, which may change."""

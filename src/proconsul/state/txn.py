@@ -49,7 +49,7 @@ def missing_check(check: HealthCheck) -> str:
     return f'check "{check.check_id}" on node "{check.node}" doesn\'t exist'
 
 
-class Tree(NamedTuple):
+class TreeResult(NamedTuple):
     """The result of `get-tree`, as the keys were when the operation read them.
 
     They are looked up only if somebody wants them: servers apply transactions whose results nobody
@@ -59,17 +59,17 @@ class Tree(NamedTuple):
     rows: SortedRows[DirEntry]
 
 
-Results: TypeAlias = list[TxnResult | Tree]
+Results: TypeAlias = list[TxnResult | TreeResult]
 
 
-class Outcome(NamedTuple):
+class TxnOutcome(NamedTuple):
     """What a transaction gives."""
 
     results: Results
     errors: list[TxnError]
 
 
-def apply(tx: Transaction, ops: list[TxnOp]) -> Outcome:
+def apply(tx: Transaction, ops: list[TxnOp]) -> TxnOutcome:
     """Apply to `tx`, which the caller must roll back if there are errors."""
     results: Results = []
     errors: list[TxnError] = []
@@ -79,7 +79,7 @@ def apply(tx: Transaction, ops: list[TxnOp]) -> Outcome:
             results += _dispatch(tx, op)
         except StateError as error:
             errors.append(TxnError(at, str(error)))
-    return Outcome([], errors) if errors else Outcome(results, [])
+    return TxnOutcome([], errors) if errors else TxnOutcome(results, [])
 
 
 def _dispatch(tx: Transaction, op: TxnOp) -> Results:
@@ -137,7 +137,7 @@ def _kv(tx: Transaction, op: TxnKVOp) -> Results:
                 raise StateError(f'key "{key}" doesn\'t exist')
             return [TxnResult(kv=row)]
         case domain.KV_GET_TREE:
-            return [Tree(tx.t.kvs.part(key))]
+            return [TreeResult(tx.t.kvs.part(key))]
         case domain.KV_CHECK_SESSION:
             row = _expect(row, "session", key)
             if row.session != entry.session:

@@ -32,7 +32,7 @@ _SHRINK_MAX = 400
 """If a failed history has at most this many operations, they are removed one at a time."""
 
 
-class Kind(Enum):
+class OperationKind(Enum):
     """The types of operations on a key."""
 
     WRITE = "write"
@@ -56,7 +56,7 @@ class Operation:
 
     client: str
     key: str
-    kind: Kind
+    kind: OperationKind
     argument: Hashable
     result: Hashable
     called: float
@@ -67,15 +67,15 @@ class Operation:
     def __str__(self) -> str:
         end = "?" if self.returned is None else f"{self.returned:.6f}"
         what = {
-            Kind.WRITE: f"write({self.argument!r})",
-            Kind.READ: f"read() -> {self.result!r}",
-            Kind.CAS: f"cas{self.argument!r} -> {self.result!r}",
-            Kind.DELETE: "delete()",
+            OperationKind.WRITE: f"write({self.argument!r})",
+            OperationKind.READ: f"read() -> {self.result!r}",
+            OperationKind.CAS: f"cas{self.argument!r} -> {self.result!r}",
+            OperationKind.DELETE: "delete()",
         }[self.kind]
         return f"[{self.called:.6f} .. {end}] {self.client}: {what}"
 
 
-class Outcome(Enum):
+class HistoryOutcome(Enum):
     """The results of the checker."""
 
     LINEARIZABLE = "linearizable"
@@ -85,10 +85,10 @@ class Outcome(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class HistoryVerdict:
     """The result for a whole history. `key` and `window` describe the first key that is not correct."""
 
-    outcome: Outcome
+    outcome: HistoryOutcome
     key: str = ""
     window: tuple[Operation, ...] = ()
     """A few operations that contradict each other."""
@@ -96,15 +96,15 @@ class Verdict:
 
     @override
     def __str__(self) -> str:
-        if self.outcome is Outcome.LINEARIZABLE:
+        if self.outcome is HistoryOutcome.LINEARIZABLE:
             return f"linearizable ({self.steps} steps)"
-        if self.outcome is Outcome.UNDECIDED:
+        if self.outcome is HistoryOutcome.UNDECIDED:
             return f"key {self.key!r}: undecided after {self.steps} steps"
         lines = [f"key {self.key!r} is not linearizable; these operations exclude each other:"]
         return "\n  ".join([*lines, *map(str, self.window)])
 
 
-def check(history: Iterable[Operation], steps_max: int = STEPS_MAX) -> Verdict:
+def check(history: Iterable[Operation], steps_max: int = STEPS_MAX) -> HistoryVerdict:
     """Checks every key of a history that began without any keys."""
     by_key: defaultdict[str, list[Operation]] = defaultdict(list)
     for operation in history:
@@ -114,18 +114,20 @@ def check(history: Iterable[Operation], steps_max: int = STEPS_MAX) -> Verdict:
         ok, steps = _search(operations, steps_max)
         spent += steps
         if ok is False:
-            return Verdict(Outcome.VIOLATED, key, _window(operations, steps_max), spent)
+            return HistoryVerdict(
+                HistoryOutcome.VIOLATED, key, _window(operations, steps_max), spent
+            )
         if ok is None:
             undecided = undecided or key
     if undecided:
-        return Verdict(Outcome.UNDECIDED, undecided, steps=spent)
-    return Verdict(Outcome.LINEARIZABLE, steps=spent)
+        return HistoryVerdict(HistoryOutcome.UNDECIDED, undecided, steps=spent)
+    return HistoryVerdict(HistoryOutcome.LINEARIZABLE, steps=spent)
 
 
 def assert_linearizable(history: Iterable[Operation], steps_max: int = STEPS_MAX) -> None:
     """Raises `AssertionError` with an explanation unless the history is linearizable."""
     verdict = check(history, steps_max)
-    assert verdict.outcome is Outcome.LINEARIZABLE, str(verdict)
+    assert verdict.outcome is HistoryOutcome.LINEARIZABLE, str(verdict)
 
 
 def _relevant(operations: Sequence[Operation]) -> list[Operation]:
@@ -135,26 +137,30 @@ def _relevant(operations: Sequence[Operation]) -> list[Operation]:
     """
     seen: set[Hashable] = set()
     for op in operations:
-        if op.kind is Kind.CAS:
+        if op.kind is OperationKind.CAS:
             if op.returned is not None and op.result is False:
-                return [o for o in operations if o.returned is not None or o.kind is not Kind.READ]
+                return [
+                    o
+                    for o in operations
+                    if o.returned is not None or o.kind is not OperationKind.READ
+                ]
             seen.add(_pair(op)[0])
-        elif op.kind is Kind.READ and op.returned is not None:
+        elif op.kind is OperationKind.READ and op.returned is not None:
             seen.add(op.result)
     return [op for op in operations if op.returned is not None or _written(op) in seen]
 
 
 def _interesting(operations: Sequence[Operation]) -> set[Hashable]:
     """Returns the values that occur in a result or a condition. All others are equivalent."""
-    reads = {op.result for op in operations if op.kind is Kind.READ}
-    return reads | {_pair(op)[0] for op in operations if op.kind is Kind.CAS} | {None}
+    reads = {op.result for op in operations if op.kind is OperationKind.READ}
+    return reads | {_pair(op)[0] for op in operations if op.kind is OperationKind.CAS} | {None}
 
 
 def _unify(op: Operation, interesting: set[Hashable]) -> Operation:
     """Replaces a value that no other operation refers to by `_ANY`."""
-    if op.kind is Kind.WRITE and op.argument not in interesting:
+    if op.kind is OperationKind.WRITE and op.argument not in interesting:
         return replace(op, argument=_ANY)
-    if op.kind is Kind.CAS and _pair(op)[1] not in interesting:
+    if op.kind is OperationKind.CAS and _pair(op)[1] not in interesting:
         return replace(op, argument=(_pair(op)[0], _ANY))
     return op
 
@@ -179,13 +185,13 @@ _NOTHING = object()
 def _written(op: Operation) -> Hashable:
     """Returns the value after a successful operation."""
     match op.kind:
-        case Kind.WRITE:
+        case OperationKind.WRITE:
             return op.argument
-        case Kind.CAS:
+        case OperationKind.CAS:
             return _pair(op)[1]
-        case Kind.DELETE:
+        case OperationKind.DELETE:
             return None
-        case Kind.READ:
+        case OperationKind.READ:
             return _NOTHING
 
 
@@ -199,9 +205,9 @@ def _pair(op: Operation) -> tuple[Hashable, Hashable]:
 def _step(op: Operation, value: Hashable) -> Hashable:
     """Returns the value after `op`, or `_NOTHING` if its result is impossible here."""
     match op.kind:
-        case Kind.READ:
+        case OperationKind.READ:
             return value if op.result == value else _NOTHING
-        case Kind.CAS:
+        case OperationKind.CAS:
             expected, new = _pair(op)
             succeeds = expected == value
             if op.returned is not None and op.result is not succeeds:
@@ -326,7 +332,7 @@ def _window(operations: Sequence[Operation], steps_max: int) -> tuple[Operation,
         return tuple(operations[-_SHRINK_MAX:])
     if len(window) <= _SHRINK_MAX:
         # Reads are removed first, because then writes that nobody read can be removed, too
-        for op in sorted(window, key=lambda op: (op.kind is not Kind.READ, op.called)):
+        for op in sorted(window, key=lambda op: (op.kind is not OperationKind.READ, op.called)):
             rest = [other for other in window if other is not op]
             if not _is_source(op, rest) and violated(rest):
                 window = rest
@@ -335,11 +341,13 @@ def _window(operations: Sequence[Operation], steps_max: int) -> tuple[Operation,
 
 def _is_source(op: Operation, rest: Iterable[Operation]) -> bool:
     """Returns True if another operation saw what `op` wrote. Then the violation depends on it."""
-    if op.kind not in {Kind.WRITE, Kind.CAS} or (op.kind is Kind.CAS and op.result is False):
+    if op.kind not in {OperationKind.WRITE, OperationKind.CAS} or (
+        op.kind is OperationKind.CAS and op.result is False
+    ):
         return False
     value = _written(op)
     return any(
-        (other.kind is Kind.READ and other.result == value and other.returned is not None)
-        or (other.kind is Kind.CAS and _pair(other)[0] == value)
+        (other.kind is OperationKind.READ and other.result == value and other.returned is not None)
+        or (other.kind is OperationKind.CAS and _pair(other)[0] == value)
         for other in rest
     )

@@ -14,7 +14,7 @@ from typing import Any, Protocol
 
 from proconsul.gossip.core.memberlist import (
     CloseStream,
-    Node,
+    GossipNode,
     OpenStream,
     SendPacket,
     WriteStream,
@@ -51,7 +51,7 @@ class RecordingDelegate:
         self.events: list[tuple[str, str]] = []
         self.messages: list[bytes] = []
         self.states: list[bytes] = []
-        self.conflicts: list[tuple[Node, Node]] = []
+        self.conflicts: list[tuple[GossipNode, GossipNode]] = []
         self.rtts_s: list[tuple[str, float, bytes]] = []
         self.broadcasts: list[bytes] = []
         self.refuse_merge: str | None = None
@@ -83,27 +83,27 @@ class RecordingDelegate:
         self.states.append(data)
         yield from ()
 
-    def notify_join(self, node: Node) -> None:
+    def notify_join(self, node: GossipNode) -> None:
         """Records the node in `events`."""
         self.events.append(("join", node.name))
 
-    def notify_leave(self, node: Node) -> None:
+    def notify_leave(self, node: GossipNode) -> None:
         """Records the node in `events`."""
         self.events.append(("leave", node.name))
 
-    def notify_update(self, node: Node) -> None:
+    def notify_update(self, node: GossipNode) -> None:
         """Records the node in `events`."""
         self.events.append(("update", node.name))
 
-    def notify_conflict(self, existing: Node, other: Node) -> None:
+    def notify_conflict(self, existing: GossipNode, other: GossipNode) -> None:
         """Records the nodes in `conflicts`."""
         self.conflicts.append((existing, other))
 
-    def notify_merge(self, peers: Sequence[Node]) -> str | None:
+    def notify_merge(self, peers: Sequence[GossipNode]) -> str | None:
         """Returns `refuse_merge`."""
         return self.refuse_merge
 
-    def notify_alive(self, peer: Node) -> str | None:
+    def notify_alive(self, peer: GossipNode) -> str | None:
         """Returns `refuse_alive`."""
         return self.refuse_alive
 
@@ -111,7 +111,7 @@ class RecordingDelegate:
         """Returns a constant."""
         return b"payload"
 
-    def notify_ping_complete(self, node: Node, rtt_s: float, payload: bytes) -> None:
+    def notify_ping_complete(self, node: GossipNode, rtt_s: float, payload: bytes) -> None:
         """Records the time in `rtts_s`."""
         self.rtts_s.append((node.name, rtt_s, payload))
 

@@ -16,10 +16,18 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from proconsul.wire.hcl_scanner import HclError, Kind, Scanner, Token
+from proconsul.wire.hcl_scanner import HclError, Scanner, Token, TokenKind
 
 __all__ = [
-    "HclError", "Item", "Items", "Kind", "Literal", "Node", "Token", "Values", "parse",
+    "HclError",
+    "HclNode",
+    "Item",
+    "Items",
+    "Literal",
+    "Token",
+    "TokenKind",
+    "Values",
+    "parse",
 ]  # fmt: skip
 
 
@@ -51,18 +59,18 @@ class Items(msgspec.Struct, frozen=True, gc=False):
 class Values(msgspec.Struct, frozen=True, gc=False):
     """A list of values."""
 
-    values: tuple[Node, ...]
+    values: tuple[HclNode, ...]
     at: str
 
 
-Node: TypeAlias = Literal | Items | Values
+HclNode: TypeAlias = Literal | Items | Values
 
 
 class Item(msgspec.Struct, frozen=True, gc=False):
     """`key "a" { ... }` or `key = ...`."""
 
     keys: tuple[Token, ...]
-    value: Node
+    value: HclNode
 
 
 class _EndOfFile(Exception):
@@ -85,7 +93,7 @@ class _Parser:
         scanner, found = self._scanner, list[Item]()
         while True:
             if within:
-                closing = scanner.scan().kind is Kind.RBRACE
+                closing = scanner.scan().kind is TokenKind.RBRACE
                 scanner.unscan()
                 if closing:
                     break
@@ -93,15 +101,15 @@ class _Parser:
                 found.append(self._item())
             except _EndOfFile:
                 break
-            if scanner.scan().kind is not Kind.COMMA:
+            if scanner.scan().kind is not TokenKind.COMMA:
                 scanner.unscan()
         return Items(tuple(found), at)
 
     def _item(self) -> Item:
         keys, token = self._keys()
-        if token.kind is Kind.ASSIGN:
+        if token.kind is TokenKind.ASSIGN:
             return Item(keys, (self._value()))
-        if token.kind is Kind.LBRACE:
+        if token.kind is TokenKind.LBRACE:
             return Item(keys, (self._object(token)))
         names = " ".join(key.text for key in keys)
         raise self._fail(
@@ -114,36 +122,42 @@ class _Parser:
         while True:
             token = self._scanner.scan()
             match token.kind:
-                case Kind.IDENT | Kind.STRING:
+                case TokenKind.IDENT | TokenKind.STRING:
                     keys.append(token)
                     continue
-                case Kind.EOF if not keys:
+                case TokenKind.EOF if not keys:
                     raise _EndOfFile
-                case Kind.ASSIGN if len(keys) > 1:
+                case TokenKind.ASSIGN if len(keys) > 1:
                     raise self._fail(token, "nested object expected: LBRACE got: ASSIGN")
-                case Kind.ASSIGN if not keys:
+                case TokenKind.ASSIGN if not keys:
                     raise self._fail(token, "no object keys found!")
-                case Kind.LBRACE if not keys:
+                case TokenKind.LBRACE if not keys:
                     raise self._fail(token, "expected: IDENT | STRING got: LBRACE")
-                case Kind.ASSIGN | Kind.LBRACE | Kind.EOF:
+                case TokenKind.ASSIGN | TokenKind.LBRACE | TokenKind.EOF:
                     return tuple(keys), token
-                case Kind.RBRACE if keys:
+                case TokenKind.RBRACE if keys:
                     return tuple(keys), token
                 case other:
                     raise self._fail(
                         token, f"expected: IDENT | STRING | ASSIGN | LBRACE got: {other.value}"
                     )
 
-    def _value(self) -> Node:
+    def _value(self) -> HclNode:
         token = self._scanner.scan()
         match token.kind:
-            case Kind.NUMBER | Kind.FLOAT | Kind.BOOL | Kind.STRING | Kind.HEREDOC:
+            case (
+                TokenKind.NUMBER
+                | TokenKind.FLOAT
+                | TokenKind.BOOL
+                | TokenKind.STRING
+                | TokenKind.HEREDOC
+            ):
                 return Literal(token)
-            case Kind.LBRACE:
+            case TokenKind.LBRACE:
                 return self._object(token)
-            case Kind.LBRACK:
+            case TokenKind.LBRACK:
                 return self._list(token)
-            case Kind.EOF:
+            case TokenKind.EOF:
                 raise _EndOfFile
             case _:
                 raise self._fail(token, f"Unknown token: {token.shown()}")
@@ -157,33 +171,39 @@ class _Parser:
         self._descend(opening)
         found = self._items(within=True, at=opening.at)
         token = self._scanner.scan()
-        if token.kind is not Kind.RBRACE:
+        if token.kind is not TokenKind.RBRACE:
             raise self._fail(token, f"object expected closing RBRACE got: {token.kind.value}")
         self._depth -= 1
         return found
 
     def _list(self, opening: Token) -> Values:
         self._descend(opening)
-        found, need_comma = list[Node](), False
+        found, need_comma = list[HclNode](), False
         while True:
             token = self._scanner.scan()
-            if need_comma and token.kind not in {Kind.COMMA, Kind.RBRACK}:
+            if need_comma and token.kind not in {TokenKind.COMMA, TokenKind.RBRACK}:
                 raise self._fail(
                     token,
                     f"error parsing list, expected comma or list end, got: {token.kind.value}",
                 )
             match token.kind:
-                case Kind.BOOL | Kind.NUMBER | Kind.FLOAT | Kind.STRING | Kind.HEREDOC:
+                case (
+                    TokenKind.BOOL
+                    | TokenKind.NUMBER
+                    | TokenKind.FLOAT
+                    | TokenKind.STRING
+                    | TokenKind.HEREDOC
+                ):
                     found.append(Literal(token))
                     need_comma = True
-                case Kind.COMMA:
+                case TokenKind.COMMA:
                     need_comma = False
-                case Kind.LBRACE:
+                case TokenKind.LBRACE:
                     found.append(self._object(token))
                     need_comma = True
-                case Kind.LBRACK:
+                case TokenKind.LBRACK:
                     found.append(self._list(token))
-                case Kind.RBRACK:
+                case TokenKind.RBRACK:
                     self._depth -= 1
                     return Values(tuple(found), opening.at)
                 case other:
@@ -206,8 +226,8 @@ def _refuse(constant: str) -> Any:
     raise ValueError(f"unexpected token while parsing list: {constant}")
 
 
-def _json_token(kind: Kind, text: str) -> Token:
-    return Token(kind, json.dumps(text) if kind is Kind.STRING else text, text, 0, "-")
+def _json_token(kind: TokenKind, text: str) -> Token:
+    return Token(kind, json.dumps(text) if kind is TokenKind.STRING else text, text, 0, "-")
 
 
 def _parse_json(text: str) -> Items:
@@ -216,8 +236,8 @@ def _parse_json(text: str) -> Items:
             text,
             object_pairs_hook=tuple,  # keeps repeated keys
             parse_constant=_refuse,
-            parse_int=partial(_json_token, Kind.NUMBER),
-            parse_float=partial(_json_token, Kind.FLOAT),
+            parse_int=partial(_json_token, TokenKind.NUMBER),
+            parse_float=partial(_json_token, TokenKind.FLOAT),
         )
     except ValueError as error:
         raise HclError(str(error)) from None
@@ -228,13 +248,13 @@ def _parse_json(text: str) -> Items:
     return root
 
 
-def _json_node(value: Any, levels: int) -> Node:
+def _json_node(value: Any, levels: int) -> HclNode:
     if not levels:
         raise HclError(f"nested deeper than {DEPTH_MAX} levels")
     match value:
         case tuple():
             items = (
-                Item((_json_token(Kind.STRING, key),), _json_node(item, levels - 1))
+                Item((_json_token(TokenKind.STRING, key),), _json_node(item, levels - 1))
                 for key, item in value
             )
             return Items(tuple(items), "-")
@@ -243,10 +263,10 @@ def _json_node(value: Any, levels: int) -> Node:
         case Token():
             return Literal(value)
         case bool():
-            return Literal(_json_token(Kind.BOOL, str(value).lower()))
+            return Literal(_json_token(TokenKind.BOOL, str(value).lower()))
         case _:
             return Literal(
-                _json_token(Kind.STRING, value or "")
+                _json_token(TokenKind.STRING, value or "")
             )  # as in Go, null is an empty string
 
 

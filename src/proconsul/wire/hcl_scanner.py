@@ -14,7 +14,7 @@ class HclError(WireError):
     """The text is not HCL. The error names the position."""
 
 
-class Kind(Enum):
+class TokenKind(Enum):
     """The types of tokens, with their names in error texts."""
 
     EOF = "EOF"
@@ -38,7 +38,7 @@ class Kind(Enum):
 class Token(msgspec.Struct, frozen=True, gc=False):
     """One token. `start` is its offset in the text. `at` is line and column, or "-" in JSON."""
 
-    kind: Kind
+    kind: TokenKind
     text: str
     value: str
     """The decoded value of a string; otherwise the same as `text`."""
@@ -51,10 +51,11 @@ class Token(msgspec.Struct, frozen=True, gc=False):
 
 
 _PUNCTUATION = {
-    "[": Kind.LBRACK, "]": Kind.RBRACK, "{": Kind.LBRACE, "}": Kind.RBRACE, ",": Kind.COMMA,
-    "=": Kind.ASSIGN, ".": Kind.PERIOD, "+": Kind.ADD, "-": Kind.SUB,
+    "[": TokenKind.LBRACK, "]": TokenKind.RBRACK, "{": TokenKind.LBRACE, "}": TokenKind.RBRACE,
+    ",": TokenKind.COMMA, "=": TokenKind.ASSIGN, ".": TokenKind.PERIOD, "+": TokenKind.ADD,
+    "-": TokenKind.SUB,
 }  # fmt: skip
-_OPEN_ENDED = frozenset({Kind.IDENT, Kind.BOOL, Kind.NUMBER, Kind.FLOAT})
+_OPEN_ENDED = frozenset({TokenKind.IDENT, TokenKind.BOOL, TokenKind.NUMBER, TokenKind.FLOAT})
 """Tokens that end only where another one begins."""
 _SKIPPED = re.compile(r"(?:[ \t\r\n]++|#[^\n]*+|//[^\n]*+|(?>/\*.*?\*/))++", re.DOTALL)
 _IDENTIFIER = re.compile(r"[^\W\d][\w.\-]*")
@@ -78,7 +79,7 @@ class Scanner:
         self._line, self._line_start, self._counted = 1, 0, 0
         self._ends_read = 0
         """Go counts another column each time that it reads the end, for example after a word or a comment."""
-        self.token = Token(Kind.EOF, "", "", 0, "1:1")
+        self.token = Token(TokenKind.EOF, "", "", 0, "1:1")
         self._again = False
 
     def unscan(self) -> None:
@@ -113,17 +114,19 @@ class Scanner:
         if start >= len(text):
             at = self._at(start + self._ends_read)
             self._ends_read += 1
-            return Token(Kind.EOF, "", "", start, at)
+            return Token(TokenKind.EOF, "", "", start, at)
         at = self._at(start)
         first = text[start]
         if (found := _IDENTIFIER.match(text, start)) is not None:
-            kind = Kind.BOOL if found[0] in {"true", "false"} else Kind.IDENT
+            kind = TokenKind.BOOL if found[0] in {"true", "false"} else TokenKind.IDENT
             return self._made(kind, found.end(), start, at)
         if (found := _NUMBER.match(text, start)) is not None:
             if found[0] == "0" and text[start + 1 : start + 2] in {"x", "X"}:
                 raise self._fail(start + 2, "illegal hexadecimal number")
             is_float = first == "." or found["fraction"] or found["exponent"]
-            return self._made(Kind.FLOAT if is_float else Kind.NUMBER, found.end(), start, at)
+            return self._made(
+                TokenKind.FLOAT if is_float else TokenKind.NUMBER, found.end(), start, at
+            )
         if first == '"':
             return self._string(start, at)
         if first == "<":
@@ -138,7 +141,9 @@ class Scanner:
             start, "unexpected null character (0x00)" if first == "\0" else "illegal char"
         )
 
-    def _made(self, kind: Kind, end: int, start: int, at: str, value: str | None = None) -> Token:
+    def _made(
+        self, kind: TokenKind, end: int, start: int, at: str, value: str | None = None
+    ) -> Token:
         self._offset = end
         if end == len(self._text) and kind in _OPEN_ENDED:
             self._ends_read += 1
@@ -147,7 +152,7 @@ class Scanner:
 
     def _string(self, start: int, at: str) -> Token:
         if (plain := _PLAIN_STRING.match(self._text, start)) is not None:
-            return self._made(Kind.STRING, plain.end(), start, at, plain[1])
+            return self._made(TokenKind.STRING, plain.end(), start, at, plain[1])
         text, offset, braces = self._text, start + 1, 0
         parts: list[str] = []
         while True:
@@ -155,7 +160,7 @@ class Scanner:
             if not char or (char == "\n" and not braces):
                 raise self._fail(offset, "literal not terminated")
             if char == '"' and not braces:
-                return self._made(Kind.STRING, offset + 1, start, at, "".join(parts))
+                return self._made(TokenKind.STRING, offset + 1, start, at, "".join(parts))
             if char == "\\":
                 escape = _ESCAPE.match(text, offset)
                 if escape is None:
@@ -189,7 +194,7 @@ class Scanner:
         body = text[anchor.end() : found.start()]
         if anchor[1].startswith("-"):
             body = _unindented(body, found[0])
-        return self._made(Kind.HEREDOC, found.end(), start, at, body)
+        return self._made(TokenKind.HEREDOC, found.end(), start, at, body)
 
 
 def _unescaped(escape: str) -> str:

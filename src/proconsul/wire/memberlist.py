@@ -21,7 +21,7 @@ VERSION_MIN, VERSION_MAX = 1, 5
 MAP_ITEMS_MAX = 64
 
 
-class Kind(IntEnum):
+class MessageKind(IntEnum):
     """The first byte of every message."""
 
     PING = 0
@@ -40,7 +40,7 @@ class Kind(IntEnum):
     ERR = 13
 
 
-class Cost(Enum):
+class MessageCost(Enum):
     """The cost class of a message. Its value is the size in bytes above which decoding is refused.
 
     Every holder of the gossip key may send every message. Without encryption, anybody may.
@@ -54,24 +54,24 @@ class Cost(Enum):
     """It lists all members. Only streams carry it, and it is read and merged in steps."""
 
 
-COSTS: dict[int, Cost] = {
-    Kind.PING: Cost.POINT,
-    Kind.INDIRECT_PING: Cost.POINT,
-    Kind.ACK: Cost.POINT,
-    Kind.NACK: Cost.POINT,
-    Kind.SUSPECT: Cost.POINT,
-    Kind.ALIVE: Cost.POINT,
-    Kind.DEAD: Cost.POINT,
-    Kind.ERR: Cost.POINT,
-    Kind.USER: Cost.SERF,
-    Kind.PUSH_PULL: Cost.TABLE,
+COSTS: dict[int, MessageCost] = {
+    MessageKind.PING: MessageCost.POINT,
+    MessageKind.INDIRECT_PING: MessageCost.POINT,
+    MessageKind.ACK: MessageCost.POINT,
+    MessageKind.NACK: MessageCost.POINT,
+    MessageKind.SUSPECT: MessageCost.POINT,
+    MessageKind.ALIVE: MessageCost.POINT,
+    MessageKind.DEAD: MessageCost.POINT,
+    MessageKind.ERR: MessageCost.POINT,
+    MessageKind.USER: MessageCost.SERF,
+    MessageKind.PUSH_PULL: MessageCost.TABLE,
 }
 """The other kinds only wrap messages. Packets and streams limit what they may expand to."""
 
 
 def check_cost(kind: int, size_bytes: int) -> None:
     """Raises `WireError` if a message is too large for its cost class. Unknown kinds count as points."""
-    limit = COSTS.get(kind, Cost.POINT).value
+    limit = COSTS.get(kind, MessageCost.POINT).value
     if size_bytes > limit:
         raise WireError(
             f"message of type {kind} is too large: {size_bytes} bytes, more than {limit}"
@@ -194,7 +194,7 @@ def _source(m: Ping | IndirectPing) -> tuple[int, bytes]:
 def encode_ping(m: Ping) -> bytes:
     """Returns the message with its type byte."""
     count, source = _source(m)
-    start = bytes((Kind.PING, 0x82 + count))
+    start = bytes((MessageKind.PING, 0x82 + count))
     return b"".join((start, b"\xa4Node", _text(m.node), b"\xa5SeqNo", uint(m.seq_no), source))
 
 
@@ -203,7 +203,7 @@ def encode_indirect_ping(m: IndirectPing) -> bytes:
     count, source = _source(m)
     return b"".join(
         (
-            bytes((Kind.INDIRECT_PING, 0x85 + count)),
+            bytes((MessageKind.INDIRECT_PING, 0x85 + count)),
             b"\xa4Nack\xc3" if m.nack else b"\xa4Nack\xc2",
             b"\xa4Node",
             _text(m.node),
@@ -412,7 +412,7 @@ def decode_alive(body: bytes) -> Alive:
 
 
 def _bounded(body: bytes) -> bytes:
-    if len(body) > Cost.POINT.value:
+    if len(body) > MessageCost.POINT.value:
         raise WireError("memberlist message too large")
     return body
 

@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from proconsul.util.errors import WireError
 from proconsul.wire import lzw
-from proconsul.wire.memberlist import Cost, Kind, check_cost, fields_of
+from proconsul.wire.memberlist import MessageCost, MessageKind, check_cost, fields_of
 from proconsul.wire.msgpack import as_bytes, as_uint, raw
 
 PACKET_BYTES_MAX = 64 << 10
@@ -30,8 +30,8 @@ USER_BYTES = 1
 COMPRESSED_HEAD = b"\x09\x82\xa4Algo\x00\xa3Buf"
 """The bytes before the compressed ones. Go's codec sorts the fields, and there is only one algorithm."""
 _NESTING_MAX = 4
-_POINT_BYTES = Cost.POINT.value
-_NESTS = (int(Kind.COMPOUND), int(Kind.COMPRESS))
+_POINT_BYTES = MessageCost.POINT.value
+_NESTS = (int(MessageKind.COMPOUND), int(MessageKind.COMPRESS))
 
 
 def make_compound(messages: list[bytes]) -> bytes:
@@ -40,7 +40,7 @@ def make_compound(messages: list[bytes]) -> bytes:
     if count > MESSAGES_MAX:
         raise ValueError("a compound holds at most 255 messages")
     lengths = struct.pack(f">{count}H", *map(len, messages))
-    return b"".join((bytes((Kind.COMPOUND, count)), lengths, *messages))
+    return b"".join((bytes((MessageKind.COMPOUND, count)), lengths, *messages))
 
 
 def split_compound(body: bytes) -> tuple[list[bytes], int]:
@@ -89,7 +89,7 @@ def unwrap_packet(packet: bytes) -> list[tuple[int, bytes]]:
     """
     if len(packet) > PACKET_BYTES_MAX:
         raise WireError(f"packet larger than {PACKET_BYTES_MAX} bytes")
-    if len(packet) >= CRC_BYTES and packet[0] == Kind.HAS_CRC:
+    if len(packet) >= CRC_BYTES and packet[0] == MessageKind.HAS_CRC:
         if zlib.crc32(packet[5:]) != int.from_bytes(packet[1:5], "big"):
             raise WireError("invalid checksum for UDP packet")
         packet = packet[5:]
@@ -121,7 +121,7 @@ def _unwrap(data: bytes, messages: list[tuple[int, bytes]], budget: _Budget, dep
     budget.wrappers -= 1
     if depth == 0 or budget.wrappers < 0:
         raise WireError("packet nests too deeply")
-    if kind == Kind.COMPRESS:
+    if kind == MessageKind.COMPRESS:
         plain = decompress_fields(fields_of(data[1:]), budget.plain_bytes)
         budget.plain_bytes -= len(plain)
         _unwrap(plain, messages, budget, depth - 1)

@@ -20,8 +20,8 @@ from proconsul.wire.memberlist import (
     COSTS,
     MAP_ITEMS_MAX,
     Ack,
-    Cost,
-    Kind,
+    MessageCost,
+    MessageKind,
     NodeRow,
     Ping,
     ack_of,
@@ -37,7 +37,7 @@ from proconsul.wire.msgpack_stream import StreamDecoder
 
 STATE_BYTES_MAX = 20 << 20
 """The limit for a push/pull or user message on the wire (memberlist's own limit for encrypted ones)."""
-PLAIN_BYTES_MAX = Cost.TABLE.value
+PLAIN_BYTES_MAX = MessageCost.TABLE.value
 """The limit for the same after decompression."""
 NODES_MAX = 100_000
 _HEADER_BYTES = 5
@@ -118,7 +118,7 @@ def wrap_stream(
     if keyring is None:
         return message
     size = sealed_bytes(encryption_version, len(message))
-    header = bytes((Kind.ENCRYPT,)) + size.to_bytes(4, "big")
+    header = bytes((MessageKind.ENCRYPT,)) + size.to_bytes(4, "big")
     return header + keyring.seal(message, encryption_version, nonce, header)
 
 
@@ -205,11 +205,11 @@ class StreamReader:
 
     def _message(self) -> Steps[StreamMessage]:
         yield from self._need(1)
-        if self._buffer[0] == Kind.ENCRYPT:
+        if self._buffer[0] == MessageKind.ENCRYPT:
             yield from self._decrypt()
         elif self._require_encryption:
             raise WireError("Encryption is configured but remote state is not encrypted")
-        if self._buffer[0] == Kind.COMPRESS:
+        if self._buffer[0] == MessageKind.COMPRESS:
             yield from self._begin_compressed()
         yield from self._refill()
         message = yield from self._content()
@@ -219,21 +219,29 @@ class StreamReader:
 
     def _content(self) -> Steps[StreamMessage]:
         kind = self._kind
-        if kind == Kind.COMPRESS:
+        if kind == MessageKind.COMPRESS:
             raise WireError("compressed twice")
-        if kind not in {Kind.PUSH_PULL, Kind.USER, Kind.PING, Kind.ACK, Kind.ERR}:
+        if kind not in {
+            MessageKind.PUSH_PULL,
+            MessageKind.USER,
+            MessageKind.PING,
+            MessageKind.ACK,
+            MessageKind.ERR,
+        }:
             raise WireError(f"Received invalid msgType ({kind})")
         value = yield from self._value()
         if type(value) is not dict:
             raise WireError("memberlist message is not a map")
-        if kind == Kind.PUSH_PULL:
+        if kind == MessageKind.PUSH_PULL:
             return (yield from self._push_pull(value))
-        if kind == Kind.USER:
+        if kind == MessageKind.USER:
             return UserMessage((yield from self._raw(_length(kind, value.get(b"UserMsgLen")))))
-        if kind == Kind.PING:
+        if kind == MessageKind.PING:
             return ping_of(value)
         return (
-            ack_of(value) if kind == Kind.ACK else ErrorReply(as_text(value.get(b"Error"))[:1024])
+            ack_of(value)
+            if kind == MessageKind.ACK
+            else ErrorReply(as_text(value.get(b"Error"))[:1024])
         )
 
     def _decrypt(self) -> Steps[None]:
@@ -333,7 +341,7 @@ class StreamReader:
         nodes = as_uint(head.get(b"Nodes"), 32)
         if nodes > NODES_MAX:
             raise WireError(f"push/pull of more than {NODES_MAX} nodes")
-        user_size = _length(Kind.PUSH_PULL, head.get(b"UserStateLen"))
+        user_size = _length(MessageKind.PUSH_PULL, head.get(b"UserStateLen"))
         rows = []
         for self._rows in range(1, nodes + 1):
             rows.append(row_of((yield from self._value())))

@@ -19,7 +19,7 @@ import msgspec
 from proconsul.util.errors import WireError
 
 T = TypeVar("T")
-Header = dict[object, object]
+RpcHeader = dict[object, object]
 SizeOf = Callable[[str], int]
 
 MESSAGE_BYTES_MAX = 64 * 1024 * 1024
@@ -53,7 +53,7 @@ class TooLargeError(WireError):
         self.method, self.seq = method, seq
 
 
-class Request(msgspec.Struct, frozen=True):
+class RpcRequest(msgspec.Struct, frozen=True):
     """One call. Together, `parts` are its body, which is one msgpack value."""
 
     method: str
@@ -61,7 +61,7 @@ class Request(msgspec.Struct, frozen=True):
     parts: list[bytes]
 
 
-class Response(msgspec.Struct, frozen=True):
+class RpcResponse(msgspec.Struct, frozen=True):
     """One response. If `error` is not empty, ignore the `parts` of its body."""
 
     method: str
@@ -146,7 +146,7 @@ class _Splitter:
         self._parts_bytes = 0
         self._base = 0
         """How many bytes the unpacker has used before the first byte in `_pending`."""
-        self._header: Header | None = None
+        self._header: RpcHeader | None = None
         self._body_start = 0
         self._body_max = self._bytes_max
 
@@ -187,11 +187,11 @@ class _Splitter:
         if end - self._base > self._header_bytes_max:
             raise WireError(f"RPC header is larger than {self._header_bytes_max} bytes")
 
-    def _check_body(self, header: Header, end: int) -> None:
+    def _check_body(self, header: RpcHeader, end: int) -> None:
         if self._bytes_max_of is not None and end - self._body_start > self._body_max:
             raise TooLargeError(_text(header, "ServiceMethod"), _seq(header), self._body_max)
 
-    def next(self) -> tuple[Header, list[bytes]] | None:
+    def next(self) -> tuple[RpcHeader, list[bytes]] | None:
         """Returns the next pair; None if more bytes are needed."""
         if not self._pending:
             return None
@@ -227,7 +227,7 @@ class _Splitter:
         self._header, self._parts, self._parts_bytes = None, [], 0
         return pair
 
-    def _keep_unfinished(self, header: Header) -> None:
+    def _keep_unfinished(self, header: RpcHeader) -> None:
         """Checks and keeps the beginning of a body."""
         end = self._base + len(self._pending)
         self._check_body(header, end)
@@ -304,7 +304,7 @@ class MessageDecoder(Generic[T]):
 def request_decoder(
     bytes_max: int = MESSAGE_BYTES_MAX,
     bytes_max_of: SizeOf | None = None,
-) -> MessageDecoder[Request]:
+) -> MessageDecoder[RpcRequest]:
     """Returns the decoder for the server's side.
 
     `bytes_max_of` limits the body depending on its method.
@@ -312,27 +312,27 @@ def request_decoder(
     return MessageDecoder(_request, _Limits(bytes_max, REQUEST_HEADER_BYTES_MAX, bytes_max_of))
 
 
-def response_decoder(bytes_max: int = MESSAGE_BYTES_MAX) -> MessageDecoder[Response]:
+def response_decoder(bytes_max: int = MESSAGE_BYTES_MAX) -> MessageDecoder[RpcResponse]:
     """Returns the decoder for the client's side."""
     return MessageDecoder(_response, _Limits(bytes_max, 2 * HEADER_TEXT_BYTES_MAX))
 
 
-def _request(header: _ParsedHeader, parts: list[bytes]) -> Request:
-    return Request(header.service_method, header.seq, parts)
+def _request(header: _ParsedHeader, parts: list[bytes]) -> RpcRequest:
+    return RpcRequest(header.service_method, header.seq, parts)
 
 
-def _response(header: _ParsedHeader, parts: list[bytes]) -> Response:
-    return Response(header.service_method, header.seq, header.error, parts)
+def _response(header: _ParsedHeader, parts: list[bytes]) -> RpcResponse:
+    return RpcResponse(header.service_method, header.seq, header.error, parts)
 
 
-def _text(header: Header, key: str) -> str:
+def _text(header: RpcHeader, key: str) -> str:
     value = header.get(key, "")
     if not isinstance(value, str):
         raise WireError(f"RPC header: {key} is not a string")
     return value
 
 
-def _seq(header: Header) -> int:
+def _seq(header: RpcHeader) -> int:
     value = header.get("Seq", 0)
     if not isinstance(value, int) or not 0 <= value < 1 << 64:
         raise WireError("RPC header: Seq is not an unsigned integer")

@@ -84,7 +84,7 @@ class Entry(Struct, frozen=True, gc=False):
     extensions: bytes = b""
 
 
-class Server(Struct, frozen=True):
+class RaftPeer(Struct, frozen=True):
     """One member. `id` is Consul's node UUID, and `address` its "ip:port"."""
 
     suffrage: Suffrage
@@ -95,7 +95,7 @@ class Server(Struct, frozen=True):
 class Configuration(Struct, frozen=True):
     """The members of the cluster, in no particular order and without duplicates."""
 
-    servers: tuple[Server, ...] = ()
+    servers: tuple[RaftPeer, ...] = ()
 
 
 class AppendEntriesRequest(Struct, frozen=True, rename=go_name):
@@ -207,14 +207,14 @@ class TimeoutNowResponse(Struct, frozen=True, rename=go_name):
     protocol_version: int = 0
 
 
-Request = (
+RaftRequest = (
     AppendEntriesRequest
     | RequestVoteRequest
     | RequestPreVoteRequest
     | InstallSnapshotRequest
     | TimeoutNowRequest
 )
-Response = (
+RaftResponse = (
     AppendEntriesResponse
     | RequestVoteResponse
     | RequestPreVoteResponse
@@ -225,7 +225,7 @@ Response = (
 
 Message = TypeVar("Message", bound=Struct)
 
-_REQUESTS: Final[dict[int, type[Request]]] = {
+_REQUESTS: Final[dict[int, type[RaftRequest]]] = {
     RpcType.APPEND_ENTRIES: AppendEntriesRequest,
     RpcType.REQUEST_VOTE: RequestVoteRequest,
     RpcType.INSTALL_SNAPSHOT: InstallSnapshotRequest,
@@ -233,7 +233,7 @@ _REQUESTS: Final[dict[int, type[Request]]] = {
     RpcType.REQUEST_PRE_VOTE: RequestPreVoteRequest,
 }
 _TYPE_BYTES: Final = {type_: bytes((kind,)) for kind, type_ in _REQUESTS.items()}
-_RESPONSES: Final[dict[type[Request], type[Response]]] = {
+_RESPONSES: Final[dict[type[RaftRequest], type[RaftResponse]]] = {
     AppendEntriesRequest: AppendEntriesResponse,
     RequestVoteRequest: RequestVoteResponse,
     InstallSnapshotRequest: InstallSnapshotResponse,
@@ -242,25 +242,25 @@ _RESPONSES: Final[dict[type[Request], type[Response]]] = {
 }
 
 
-def encode_request(request: Request) -> bytes:
+def encode_request(request: RaftRequest) -> bytes:
     """Returns type byte and body. The caller sends the raw bytes after an InstallSnapshot."""
     return _TYPE_BYTES[type(request)] + _encode(request)
 
 
 @lru_cache(maxsize=1)  # an idle follower gives the same response again and again
-def encode_response(response: Response | None, error: str = "") -> bytes:
+def encode_response(response: RaftResponse | None, error: str = "") -> bytes:
     """Returns the error string and the response, which is nil if there is none."""
     return pack(error) + (pack(None) if response is None else _encode(response))
 
 
-def decode_request(rpc_type: int, value: Any) -> Request:
+def decode_request(rpc_type: int, value: Any) -> RaftRequest:
     """Converts an unpacked body, whose keys are `bytes`, to a request. Raises `WireError`."""
     if (type_ := _REQUESTS.get(rpc_type)) is None:
         raise WireError(f"unknown raft rpc type {rpc_type}")
     return _decode(value, type_)
 
 
-def decode_response(request: Request, value: Any) -> Response | None:
+def decode_response(request: RaftRequest, value: Any) -> RaftResponse | None:
     """Converts an unpacked body to the response to `request`; None if it is nil. Raises `WireError`."""
     return None if value is None else _decode(value, _RESPONSES[type(request)])
 
@@ -271,12 +271,12 @@ def decode_append_response(value: Any) -> AppendEntriesResponse:
 
 
 @cache
-def _layout(type_: type[Request | Response]) -> tuple[tuple[str, str], ...]:
+def _layout(type_: type[RaftRequest | RaftResponse]) -> tuple[tuple[str, str], ...]:
     """Returns Go's and our names of the fields, in the order in which Go writes them."""
     return tuple(sorted(zip(type_.__struct_encode_fields__, type_.__struct_fields__, strict=True)))
 
 
-def _encode(message: Request | Response) -> bytes:
+def _encode(message: RaftRequest | RaftResponse) -> bytes:
     fields = {key: getattr(message, name) for key, name in _layout(type(message))}
     if entries := fields.get("Entries"):
         fields["Entries"] = [_entry_fields(entry) for entry in entries]
@@ -326,7 +326,7 @@ def decode_peers(data: bytes) -> Configuration:
     if not isinstance(peers, list | tuple):
         raise WireError("raft peers: not a list")
     return Configuration(
-        tuple(Server(Suffrage.VOTER, as_text(peer), as_text(peer)) for peer in peers)
+        tuple(RaftPeer(Suffrage.VOTER, as_text(peer), as_text(peer)) for peer in peers)
     )
 
 
@@ -375,12 +375,12 @@ def _flag(value: Any) -> bool:
     raise WireError("raft message: a flag is not a boolean")
 
 
-def _server(f: dict[bytes, Any]) -> Server:
+def _server(f: dict[bytes, Any]) -> RaftPeer:
     try:
         suffrage = Suffrage(as_uint(f.get(b"Suffrage"), 31))
     except ValueError as error:
         raise WireError(f"raft configuration: unknown suffrage {f.get(b'Suffrage')}") from error
-    return Server(suffrage, as_text(f.get(b"ID")), as_text(f.get(b"Address")))
+    return RaftPeer(suffrage, as_text(f.get(b"ID")), as_text(f.get(b"Address")))
 
 
 def _entry(value: Any) -> Entry:

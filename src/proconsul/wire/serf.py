@@ -30,7 +30,7 @@ FLAG_ACK: Final = 1
 FLAG_NO_BROADCAST: Final = 2
 
 
-class MessageType(IntEnum):
+class SerfMessageType(IntEnum):
     """The first byte of every Serf message."""
 
     LEAVE = 0
@@ -76,7 +76,7 @@ class RecentEvents(msgspec.Struct, frozen=True):
     events: tuple[tuple[str, bytes], ...]
 
 
-class PushPull(msgspec.Struct, frozen=True):
+class SerfPushPull(msgspec.Struct, frozen=True):
     """Serf's part of memberlist's push/pull."""
 
     ltime: int
@@ -165,7 +165,7 @@ class KeyResponse(msgspec.Struct, frozen=True):
     primary_key: str = ""
 
 
-def _message(kind: MessageType, fields: Mapping[str, object]) -> bytes:
+def _message(kind: SerfMessageType, fields: Mapping[str, object]) -> bytes:
     return bytes((kind,)) + pack(fields)
 
 
@@ -175,13 +175,13 @@ def _ip_bytes(host: str) -> bytes:
 
 def encode_join(message: Join) -> bytes:
     """Returns the type byte and the message."""
-    return _message(MessageType.JOIN, {"LTime": message.ltime, "Node": message.node})
+    return _message(SerfMessageType.JOIN, {"LTime": message.ltime, "Node": message.node})
 
 
 def encode_leave(message: Leave) -> bytes:
     """Returns the type byte and the message."""
     return _message(
-        MessageType.LEAVE,
+        SerfMessageType.LEAVE,
         {"LTime": message.ltime, "Node": message.node, "Prune": message.prune},
     )
 
@@ -189,7 +189,7 @@ def encode_leave(message: Leave) -> bytes:
 def encode_user_event(message: UserEventMessage) -> bytes:
     """Returns the type byte and the message."""
     return _message(
-        MessageType.USER_EVENT,
+        SerfMessageType.USER_EVENT,
         {
             "CC": message.coalesce,
             "LTime": message.ltime,
@@ -202,7 +202,7 @@ def encode_user_event(message: UserEventMessage) -> bytes:
 def encode_query(message: Query) -> bytes:
     """Returns the type byte and the message."""
     return _message(
-        MessageType.QUERY,
+        SerfMessageType.QUERY,
         {
             "Addr": _ip_bytes(message.address[0]),
             "Filters": list(message.filters) or None,
@@ -222,7 +222,7 @@ def encode_query(message: Query) -> bytes:
 def encode_query_response(message: QueryResponse) -> bytes:
     """Returns the type byte and the message."""
     return _message(
-        MessageType.QUERY_RESPONSE,
+        SerfMessageType.QUERY_RESPONSE,
         {
             "Flags": message.flags,
             "From": message.sender,
@@ -240,7 +240,7 @@ def encode_relay(message: Relay) -> bytes:
         "DestAddr": {"IP": _ip_bytes(host), "Port": port, "Zone": ""},
         "DestName": message.node,
     }
-    return _message(MessageType.RELAY, header) + message.message
+    return _message(SerfMessageType.RELAY, header) + message.message
 
 
 def encode_filter(condition: NodeFilter | TagFilter) -> bytes:
@@ -254,7 +254,7 @@ def encode_filter(condition: NodeFilter | TagFilter) -> bytes:
 
 def encode_conflict_response(member: WireMember | None) -> bytes:
     """Returns the type byte and the member, or nil if the node is unknown."""
-    kind = bytes((MessageType.CONFLICT_RESPONSE,))
+    kind = bytes((SerfMessageType.CONFLICT_RESPONSE,))
     if member is None:
         return kind + pack(None)
     host, port = member.address
@@ -274,13 +274,13 @@ def encode_conflict_response(member: WireMember | None) -> bytes:
 
 def encode_key_request(key: bytes) -> bytes:
     """Returns the payload of a key query. `key` is empty for list-keys."""
-    return _message(MessageType.KEY_REQUEST, {"Key": key})
+    return _message(SerfMessageType.KEY_REQUEST, {"Key": key})
 
 
 def encode_key_response(response: KeyResponse) -> bytes:
     """Returns the type byte and the message."""
     return _message(
-        MessageType.KEY_RESPONSE,
+        SerfMessageType.KEY_RESPONSE,
         {
             "Keys": list(response.keys) or None,
             "Message": response.message,

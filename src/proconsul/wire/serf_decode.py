@@ -21,11 +21,11 @@ from proconsul.wire.serf import (
     Join,
     KeyResponse,
     Leave,
-    MessageType,
     NodeFilter,
     Query,
     QueryResponse,
     Relay,
+    SerfMessageType,
     TagFilter,
     UserEventMessage,
 )
@@ -88,12 +88,12 @@ def _float(value: Any) -> float:
     return float(value)
 
 
-def message_type(data: bytes) -> MessageType:
+def message_type(data: bytes) -> SerfMessageType:
     """Returns the type of a message. Raises `WireError` if it is empty or unknown."""
     if not data:
         raise WireError("empty serf message")
     try:
-        return MessageType(data[0])
+        return SerfMessageType(data[0])
     except ValueError:
         raise WireError(f"serf message of unknown type {data[0]}") from None
 
@@ -187,14 +187,14 @@ def _string_map(value: Any) -> dict[str, str]:
 
 def decode_key_request(data: bytes) -> bytes:
     """Returns the key in the payload of a key query. Raises `WireError`."""
-    if message_type(data) is not MessageType.KEY_REQUEST:
+    if message_type(data) is not SerfMessageType.KEY_REQUEST:
         raise WireError(f"invalid key query type {data[0]}")
     return as_bytes(_map(data[1:]).get(b"Key"))
 
 
 def decode_key_response(data: bytes) -> KeyResponse:
     """Decodes one node's response to a key query. Raises `WireError`."""
-    if message_type(data) is not MessageType.KEY_RESPONSE:
+    if message_type(data) is not SerfMessageType.KEY_RESPONSE:
         raise WireError(f"invalid key query response type {data[0]}")
     fields = _map(data[1:])
     return KeyResponse(

@@ -16,9 +16,9 @@ from proconsul.wire.msgpack import as_bytes, as_text, as_uint, pack
 from proconsul.wire.serf import (
     MESSAGE_BYTES_MAX,
     STATE_BYTES_MAX,
-    MessageType,
-    PushPull,
     RecentEvents,
+    SerfMessageType,
+    SerfPushPull,
 )
 
 _VALUE_BYTES = 128
@@ -30,7 +30,7 @@ _AHEAD_BYTES = MESSAGE_BYTES_MAX + 16
 _MALFORMED = (msgpack.UnpackException, ValueError, TypeError, OverflowError)
 
 
-def encode_state(state: PushPull) -> bytes:
+def encode_state(state: SerfPushPull) -> bytes:
     """Returns the type byte and the message."""
     events = [
         {
@@ -47,12 +47,12 @@ def encode_state(state: PushPull) -> bytes:
         "QueryLTime": state.query_ltime,
         "StatusLTimes": state.status_ltimes,
     }
-    return bytes((MessageType.PUSH_PULL,)) + pack(message)
+    return bytes((SerfMessageType.PUSH_PULL,)) + pack(message)
 
 
-def decode_state(data: bytes) -> Steps[PushPull]:
+def decode_state(data: bytes) -> Steps[SerfPushPull]:
     """Decodes the state and checks its type byte. Raises `WireError`."""
-    if not data or data[0] != MessageType.PUSH_PULL:
+    if not data or data[0] != SerfMessageType.PUSH_PULL:
         raise WireError(f"remote serf state has the bad type prefix {data[:1].hex()}")
     if len(data) > STATE_BYTES_MAX:
         raise WireError(f"serf message of {len(data)} bytes exceeds {STATE_BYTES_MAX}")
@@ -62,7 +62,7 @@ def decode_state(data: bytes) -> Steps[PushPull]:
         raise WireError(f"malformed serf state: {error or type(error).__name__}") from error
 
 
-def _state(items: _Items) -> Steps[PushPull]:
+def _state(items: _Items) -> Steps[SerfPushPull]:
     clocks = dict.fromkeys((b"LTime", b"EventLTime", b"QueryLTime"), 0)
     times, left, history = dict[str, int](), list[str](), list[RecentEvents]()
     for _ in range((yield from items.count("map"))):
@@ -82,7 +82,7 @@ def _state(items: _Items) -> Steps[PushPull]:
                 clocks[key] = as_uint((yield from items.next()))
             case _:
                 yield from items.skip()
-    return PushPull(
+    return SerfPushPull(
         clocks[b"LTime"], times, left, clocks[b"EventLTime"], history, clocks[b"QueryLTime"]
     )
 

@@ -24,7 +24,7 @@ GO_AWAY_NORMAL, GO_AWAY_PROTOCOL_ERROR, GO_AWAY_INTERNAL_ERROR = range(3)
 _HEADER = struct.Struct(">BBHII")
 
 
-class Header(Struct, frozen=True, gc=False):
+class FrameHeader(Struct, frozen=True, gc=False):
     """A frame's header."""
 
     kind: int
@@ -38,11 +38,11 @@ def encode_header(kind: int, flags: int, stream_id: int, length: int) -> bytes:
     return _HEADER.pack(VERSION, kind, flags, stream_id, length)
 
 
-def decode_header(data: bytes | bytearray | memoryview, offset: int = 0) -> Header:
+def decode_header(data: bytes | bytearray | memoryview, offset: int = 0) -> FrameHeader:
     """Decodes the header at `offset`, where there must be 12 bytes. Raises `WireError`."""
     version, kind, flags, stream_id, length = _HEADER.unpack_from(data, offset)
     if version != VERSION:
         raise WireError(f"yamux: invalid protocol version: {version}")
     if kind > GO_AWAY:
         raise WireError(f"yamux: invalid msg type: {kind}")
-    return Header(kind, flags, stream_id, length)
+    return FrameHeader(kind, flags, stream_id, length)

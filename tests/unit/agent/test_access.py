@@ -15,8 +15,8 @@ from proconsul.acl.resolver import RootDeniedError, TokenResolver
 from proconsul.acl.settings import AclSettings
 from proconsul.agent.access import Access
 from proconsul.agent.local_state import LocalState
-from proconsul.agent.membership import Membership
-from proconsul.agent.tokens import AgentTokens, Kind
+from proconsul.agent.membership import AgentMembership
+from proconsul.agent.tokens import AgentTokenKind, AgentTokens
 from proconsul.domain import catalog as c
 from proconsul.domain import errors
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
@@ -70,7 +70,7 @@ def world(*, enabled: bool = True) -> Access:
     local.add_check(web_check, now=0.0)
     local.add_check(c.HealthCheck(check_id="disk", node="me"), now=0.0)
     tokens = AgentTokens()
-    tokens.load({Kind.AGENT_MASTER: "master"}, {})
+    tokens.load({AgentTokenKind.AGENT_MASTER: "master"}, {})
     resolver = TokenResolver(
         AclSettings(enabled=enabled, default_policy="deny"),
         Tokens(),
@@ -198,7 +198,7 @@ def test_only_members_that_may_be_read_are_shown() -> None:
     async def scene() -> None:
         members = [Member(name, ("10.0.0.1", 1), {}, MemberStatus.ALIVE) for name in ("me", "you")]
         core = SimpleNamespace(lan=SimpleNamespace(members=lambda: members), wan=None)
-        membership = Membership("dc1", core, world())
+        membership = AgentMembership("dc1", core, world())
         assert await membership.members(False, "reader") == members
         assert await membership.members(False, "node") == members[:1]
         assert await membership.members(True, "reader") == []

@@ -16,7 +16,7 @@ from server_support import client, identity, server_config, statuses
 from proconsul.agent import agent as agent_module
 from proconsul.agent.agent import Agent
 from proconsul.agent.call_limit import CallLimit
-from proconsul.agent.client import Client
+from proconsul.agent.client import ClientCore
 from proconsul.agent.config import AgentSettings
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.server_core import ServerCore
@@ -301,7 +301,7 @@ def test_what_a_reload_changes_reaches_catalog_and_limits() -> None:
         first, second = _agent("s1"), _agent("c1", server=False)
         async with _running(first, second):
             server, plain = _server(first), second.core
-            assert isinstance(plain, Client)
+            assert isinstance(plain, ClientCore)
             host, port = server.lan.local().address
             await second.membership.join(f"{host}:{port}", False, "")
             await until(lambda: server.store.catalog.node("c1").value)
@@ -336,7 +336,7 @@ def test_requests_of_clients_are_limited_and_the_agents_own_calls_are_not() -> N
         first, second = _agent("s1"), _agent("c1", server=False)
         async with _running(first, second):
             server, plain = _server(first), second.core
-            assert isinstance(plain, Client)
+            assert isinstance(plain, ClientCore)
             host, port = server.lan.local().address
             await second.membership.join(f"{host}:{port}", False, "")
             request = DCSpecificRequest(datacenter="dc1")

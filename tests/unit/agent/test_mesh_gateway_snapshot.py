@@ -24,7 +24,7 @@ from proconsul.domain.catalog import (
 )
 from proconsul.domain.config_entries import kinds
 from proconsul.domain.config_entries.messages import IndexedConfigEntries
-from proconsul.envoy.endpoints import Endpoint
+from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.mesh_gateway import MeshGatewaySnapshot, RemoteDatacenter
 from proconsul.rpc import methods
@@ -105,8 +105,8 @@ def test_each_subset_of_a_resolver_has_its_own_instances() -> None:
         resolvers=(kinds.ServiceResolverConfigEntry(name="Web", subsets=subsets),),
     )
     assert {service.subset: service.endpoints for service in snapshot.services} == {
-        "": (Endpoint("10.1.0.5", 80), Endpoint("10.1.0.6", 81)),
-        "v1": (Endpoint("10.1.0.6", 81, healthy=False),),
+        "": (ClusterEndpoint("10.1.0.5", 80), ClusterEndpoint("10.1.0.6", 81)),
+        "v1": (ClusterEndpoint("10.1.0.6", 81, healthy=False),),
         "wrong": (),
     }
 
@@ -129,10 +129,10 @@ def test_remote_gateways_by_wan_address_and_server_traffic_to_those_that_expose(
     ]
     (remote,) = build(federation={"dc2": nodes, "dc1": nodes}).datacenters
     everything = (
-        Endpoint("10.2.0.2", 8443),
-        Endpoint("10.2.0.4", 8443, healthy=False),
-        Endpoint("10.8.8.8", 8443),
-        Endpoint("192.0.2.1", 9443),
+        ClusterEndpoint("10.2.0.2", 8443),
+        ClusterEndpoint("10.2.0.4", 8443, healthy=False),
+        ClusterEndpoint("10.8.8.8", 8443),
+        ClusterEndpoint("192.0.2.1", 9443),
     )
     exposing = tuple(e for e in everything if e.host != "10.2.0.2")
     assert remote == RemoteDatacenter("dc2", everything, exposing)
@@ -165,13 +165,13 @@ def test_local_parts_by_lan_address_and_health() -> None:
     assert snapshot.wan_federation
     assert snapshot.connect_timeout_s == 0.25
     assert [s.endpoint for s in snapshot.servers] == [
-        Endpoint("10.9.9.9", 8300),
-        Endpoint("10.1.0.2", 8300, healthy=False),
+        ClusterEndpoint("10.9.9.9", 8300),
+        ClusterEndpoint("10.1.0.2", 8300, healthy=False),
     ]
     (web,) = snapshot.services
-    assert web.endpoints[0] == Endpoint("10.1.0.5", 80, weight=7)
-    assert web.endpoints[1] == Endpoint("10.1.0.6", 80, weight=2)
-    assert web.endpoints[2] == Endpoint("10.1.0.7", 80, healthy=False, weight=1)
+    assert web.endpoints[0] == ClusterEndpoint("10.1.0.5", 80, weight=7)
+    assert web.endpoints[1] == ClusterEndpoint("10.1.0.6", 80, weight=2)
+    assert web.endpoints[2] == ClusterEndpoint("10.1.0.7", 80, healthy=False, weight=1)
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from services_support import tokens
 
-from proconsul.agent.events import UserEvent
+from proconsul.agent.events import FiredEvent
 from proconsul.agent.remote_exec import OUTPUT_BYTES, RemoteExec
 from proconsul.cluster.identity import Identity
 from proconsul.domain.base import raw_bytes
@@ -18,7 +18,7 @@ from proconsul.domain.kv import DirEntry, IndexedDirEntries
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 
-EVENT = UserEvent("", "_rexec", "", raw_bytes(b'{"Prefix":"_rexec","Session":"s1"}'))
+EVENT = FiredEvent("", "_rexec", "", raw_bytes(b'{"Prefix":"_rexec","Session":"s1"}'))
 
 
 class Store:

@@ -11,7 +11,7 @@ from proconsul.agent.events import (
     EVENTS_MAX,
     REMOTE_EXEC,
     WAITING_MAX,
-    UserEvent,
+    FiredEvent,
     UserEvents,
     check_event,
     decode_event,
@@ -35,16 +35,16 @@ class Service(NamedTuple):
     tags: list[str] | None = None
 
 
-def said(event: UserEvent, ltime: int = 1) -> GossipEvent:
+def said(event: FiredEvent, ltime: int = 1) -> GossipEvent:
     return GossipEvent(ltime, f"consul:event:{event.name}", encode_event(event), False)
 
 
-def event(name: str = "deploy", **filters: str) -> UserEvent:
-    return UserEvent(ID, name, version=1, **filters)
+def event(name: str = "deploy", **filters: str) -> FiredEvent:
+    return FiredEvent(ID, name, version=1, **filters)
 
 
 def test_the_encoding_is_consuls() -> None:
-    made = UserEvent(ID, "deploy", "^n", raw_bytes(b"1.2"), version=1)
+    made = FiredEvent(ID, "deploy", "^n", raw_bytes(b"1.2"), version=1)
     assert encode_event(made) == GOLDEN
     assert decode_event(GOLDEN) == made
     assert decode_event(GOLDEN).payload == b"1.2"
@@ -107,7 +107,7 @@ def test_only_users_events_are_kept_and_only_the_last() -> None:
 
 
 def test_commands_are_run_or_ignored_but_never_listed() -> None:
-    run: list[UserEvent] = []
+    run: list[FiredEvent] = []
     for remote_exec in (run.append, None):
         events = UserEvents("n1", list, remote_exec)
         events.heard(said(event(REMOTE_EXEC)))
@@ -118,7 +118,7 @@ def test_commands_are_run_or_ignored_but_never_listed() -> None:
 @pytest.mark.parametrize("wrong", ["", "x" * 36, ID[:-1], ID + "0", ID.replace("b", "z")])
 def test_an_event_without_a_proper_id_is_malformed(wrong: str) -> None:
     with pytest.raises(WireError):
-        decode_event(encode_event(UserEvent(wrong, "n", version=1)))
+        decode_event(encode_event(FiredEvent(wrong, "n", version=1)))
 
 
 @pytest.mark.parametrize(
@@ -133,7 +133,7 @@ def test_an_event_without_a_proper_id_is_malformed(wrong: str) -> None:
         (event(service_filter="*"), "Invalid service filter: error parsing regexp: missing"),
     ],
 )
-def test_what_must_not_be_fired(wrong: UserEvent, text: str) -> None:
+def test_what_must_not_be_fired(wrong: FiredEvent, text: str) -> None:
     with pytest.raises(DomainError) as caught:
         check_event(wrong)
     assert str(caught.value).startswith(text)

@@ -3,19 +3,19 @@ from msgspec.structs import replace
 
 from proconsul.cli.agent import banner
 from proconsul.config.load import load_config
-from proconsul.config.model import AutoEncrypt
+from proconsul.config.model import AutoEncryptSection
 
 
 @pytest.mark.parametrize(
     ("settings", "shown"),
     [
-        (AutoEncrypt(), "false"),
-        (AutoEncrypt(tls=True), "true"),
-        (AutoEncrypt(allow_tls=True), "true"),
+        (AutoEncryptSection(), "false"),
+        (AutoEncryptSection(tls=True), "true"),
+        (AutoEncryptSection(allow_tls=True), "true"),
     ],
 )
 def test_the_banner_says_whether_clients_get_their_certificates_from_servers(
-    settings: AutoEncrypt, shown: str
+    settings: AutoEncryptSection, shown: str
 ) -> None:
     config = replace(load_config(["-dev"]).config, auto_encrypt=settings)
     assert banner(config, "id").endswith(f"Auto-Encrypt-TLS: {shown}")

@@ -16,7 +16,7 @@ from typing_extensions import override
 from proconsul.cli import startup_retry as patience
 from proconsul.cli.envoy import command as connect_envoy
 from proconsul.cli.envoy.bootstrap import envoy_argv, find_envoy
-from proconsul.cli.envoy.gateway_addresses import ServiceAddress, parse_address
+from proconsul.cli.envoy.gateway_addresses import AddressFlag, parse_address
 from proconsul.cli.main import main
 from proconsul.util.errors import ProconsulError
 
@@ -259,16 +259,16 @@ def test_help(capsys: pytest.CaptureFixture[str]) -> None:
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
-        ("10.0.0.1:8443", ServiceAddress("10.0.0.1", 8443)),
-        ("10.0.0.1", ServiceAddress("10.0.0.1", 443)),
-        ("[2001:db8::1]:1", ServiceAddress("2001:db8::1", 1)),
-        ("2001:db8::1", ServiceAddress("2001:db8::1", 443)),
-        (":99", ServiceAddress("", 99)),
-        ("gw.example.com:8443", ServiceAddress("gw.example.com", 8443)),
-        ('{{ GetInterfaceIP "^lo$" }}:8443', ServiceAddress("127.0.0.1", 8443)),
+        ("10.0.0.1:8443", AddressFlag("10.0.0.1", 8443)),
+        ("10.0.0.1", AddressFlag("10.0.0.1", 443)),
+        ("[2001:db8::1]:1", AddressFlag("2001:db8::1", 1)),
+        ("2001:db8::1", AddressFlag("2001:db8::1", 443)),
+        (":99", AddressFlag("", 99)),
+        ("gw.example.com:8443", AddressFlag("gw.example.com", 8443)),
+        ('{{ GetInterfaceIP "^lo$" }}:8443', AddressFlag("127.0.0.1", 8443)),
     ],
 )
-def test_addresses(text: str, expected: ServiceAddress) -> None:
+def test_addresses(text: str, expected: AddressFlag) -> None:
     assert parse_address(text) == expected
 
 

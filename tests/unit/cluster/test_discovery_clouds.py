@@ -14,7 +14,7 @@ from federation_support import run
 from proconsul.cluster.discovery.cloud import CLOUD_PROVIDERS
 from proconsul.cluster.discovery.cloud.aws import aws
 from proconsul.cluster.discovery.provider import DiscoveryError
-from proconsul.cluster.discovery.resolver import Discover, DiscoveryResolver
+from proconsul.cluster.discovery.resolver import Discover, JoinResolver
 
 # -- EC2 -----------------------------------------------------------------------------------------
 
@@ -78,7 +78,7 @@ def test_ec2_instances_of_all_pages(kind: str, found: list[str]) -> None:
 
 def test_ec2_addresses_as_primary_gateways() -> None:
     async def main() -> None:
-        resolver = DiscoveryResolver(Discover([aws(url)]))
+        resolver = JoinResolver(Discover([aws(url)]))
         assert await resolver.gateway_addresses([_AWS]) == [
             ("10.0.0.1", 8443),
             ("10.0.0.2", 8443),

@@ -18,7 +18,7 @@ from proconsul.cluster.discovery.dns import DnsProvider, SrvProvider
 from proconsul.cluster.discovery.provider import DiscoveryError
 from proconsul.cluster.discovery.resolver import (
     Discover,
-    DiscoveryResolver,
+    JoinResolver,
     default_providers,
     split_host_port,
 )
@@ -238,7 +238,7 @@ def test_entries_of_all_kinds(
 
     async def main() -> None:
         async with NameServer().listening() as at:
-            resolver = DiscoveryResolver(Discover(default_providers()))
+            resolver = JoinResolver(Discover(default_providers()))
             entries = [
                 "192.0.2.7",
                 "192.0.2.7:443",
@@ -315,7 +315,7 @@ def test_a_plugin() -> None:
             return [args["address"]]
 
     async def main() -> None:
-        resolver = DiscoveryResolver(Discover([Fixed()]))
+        resolver = JoinResolver(Discover([Fixed()]))
         assert await resolver.gateway_addresses(["provider=fixed address=192.0.2.1:7"]) == [
             ("192.0.2.1", 7)
         ]

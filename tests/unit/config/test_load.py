@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from proconsul.config.errors import SettingError
 from proconsul.config.goflags import FlagError
 from proconsul.config.load import Loaded, load_config
-from proconsul.config.model import RequestLimits
+from proconsul.config.model import RequestLimitsSection
 from proconsul.config.node_id import resolve_node_id
 from proconsul.config.reload import reloadable
 from proconsul.config.sockaddr import Interface
@@ -287,11 +287,11 @@ def test_a_data_directory_that_cannot_be(tmp_path: Path) -> None:
 
 
 def test_request_limits_are_off_unless_they_are_set() -> None:
-    assert hcl("").config.limits.request_limits == RequestLimits("disabled", -1, -1)
+    assert hcl("").config.limits.request_limits == RequestLimitsSection("disabled", -1, -1)
     text = 'limits { request_limits { mode = "enforcing" read_rate = 500 write_rate = 0.5 } }'
-    assert hcl(text).config.limits.request_limits == RequestLimits("enforcing", 500, 0.5)
+    assert hcl(text).config.limits.request_limits == RequestLimitsSection("enforcing", 500, 0.5)
     partly = hcl('limits { request_limits { mode = "permissive" } }').config
-    assert partly.limits.request_limits == RequestLimits("permissive", -1, -1)
+    assert partly.limits.request_limits == RequestLimitsSection("permissive", -1, -1)
 
 
 @pytest.mark.parametrize("number", [0, -1])

@@ -14,7 +14,7 @@ from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.gossip.core.serf import MemberStatus
-from proconsul.gossip.pool import QueryResult
+from proconsul.gossip.pool import GossipQueryResult
 from proconsul.rpc.table import Call
 from proconsul.runtime.scope import TaskScope
 from proconsul.server.operator.census import CertificateCensus
@@ -37,12 +37,12 @@ class Pool:
             SimpleNamespace(name=name, tags=tags[name], status=MemberStatus.ALIVE) for name in tags
         ]
 
-    async def query(self, _name: str, payload: bytes, *_: Any, **__: Any) -> QueryResult:
+    async def query(self, _name: str, payload: bytes, *_: Any, **__: Any) -> GossipQueryResult:
         self.asked_pages.append(payload[0])
         await asyncio.sleep(0.5)
         page = held.encode_page([leaf(f"web-{number}") for number in range(80)], payload[0])
         assert len(page) < 1024
-        return QueryResult(responses={"busy": page, "broken": b"\xc1"})
+        return GossipQueryResult(responses={"busy": page, "broken": b"\xc1"})
 
 
 def census(rules: str) -> dict[str, tuple[int, str]]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from proconsul.domain import ca_config, spiffe
-from proconsul.domain.spiffe import AgentId, ServiceId, SigningId
+from proconsul.domain.spiffe import AgentId, SigningId, SpiffeServiceId
 
 HOUR_NS = 3_600_000_000_000
 TRUST = SigningId("11111111-2222-3333-4444-555555555555")
@@ -16,12 +16,12 @@ TRUST = SigningId("11111111-2222-3333-4444-555555555555")
     [
         (
             "spiffe://1234.consul/ns/default/dc/dc01/svc/web",
-            ServiceId("1234.consul", "default", "dc01", "web"),
+            SpiffeServiceId("1234.consul", "default", "dc01", "web"),
         ),
         ("spiffe://1234.consul/agent/client/dc/dc1/id/uuid", AgentId("1234.consul", "dc1", "uuid")),
         (
             "spiffe://1234.consul/ns/foo%2Fbar/dc/bar%2Fbaz/svc/baz%2Fqux",
-            ServiceId("1234.consul", "foo/bar", "bar/baz", "baz/qux"),
+            SpiffeServiceId("1234.consul", "foo/bar", "bar/baz", "baz/qux"),
         ),
         ("spiffe://1234.consul", SigningId("1234", "consul")),
     ],
@@ -50,24 +50,24 @@ def test_no_ids(uri: str, complaint: str) -> None:
 
 
 def test_an_id_that_would_be_written_as_another_one_is_noticed() -> None:
-    plain = ServiceId(TRUST.host, "default", "dc1", "my web")
+    plain = SpiffeServiceId(TRUST.host, "default", "dc1", "my web")
     assert spiffe.reads_back(plain)
-    assert not spiffe.reads_back(ServiceId(TRUST.host, "default", "dc1", "x/y"))
+    assert not spiffe.reads_back(SpiffeServiceId(TRUST.host, "default", "dc1", "x/y"))
     assert not spiffe.reads_back(AgentId(TRUST.host, "dc1/id/a", "b"))
 
 
 def test_who_signs_for_whom() -> None:
     assert TRUST.can_sign(TRUST)
-    assert TRUST.can_sign(ServiceId(TRUST.host.upper(), "defAUlt", "dc1", "WEB"))
-    assert not TRUST.can_sign(ServiceId("other.consul", "default", "dc1", "web"))
+    assert TRUST.can_sign(SpiffeServiceId(TRUST.host.upper(), "defAUlt", "dc1", "WEB"))
+    assert not TRUST.can_sign(SpiffeServiceId("other.consul", "default", "dc1", "web"))
     assert not TRUST.can_sign(SigningId(TRUST.cluster_id, "evil"))
     assert not TRUST.can_sign(AgentId(TRUST.host, "dc1", "node"))
 
 
 def test_common_names_fit_into_certificates() -> None:
-    plain = ServiceId(TRUST.host, "default", "dc1", "Web_1")
+    plain = SpiffeServiceId(TRUST.host, "default", "dc1", "Web_1")
     assert plain.common_name == "web1.svc.default.11111111.consul"
-    long = ServiceId(TRUST.host, "default", "dc1", "w" * 100)
+    long = SpiffeServiceId(TRUST.host, "default", "dc1", "w" * 100)
     assert len(long.common_name) <= spiffe.COMMON_NAME_MAX
     agent = AgentId(TRUST.host, "dc1", "Node-" + "x" * 100)
     assert len(agent.common_name) <= spiffe.COMMON_NAME_MAX

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from proconsul.domain.events import event_index
-from proconsul.domain.watches import Progress, WatchError, parse_watch
+from proconsul.domain.watches import WatchError, WatchProgress, parse_watch
 
 IDS = ["b54fe110-7af5-cafc-d1fb-afc8ba432b1c", "4a1b9ff6-7d4e-4f0e-9be0-22b1b0d1ffff"]
 
@@ -71,7 +71,7 @@ def test_excepted_parameters_are_left_for_the_caller() -> None:
 
 
 def test_only_changes_are_news() -> None:
-    progress = Progress(parse_watch({"type": "services"}))
+    progress = WatchProgress(parse_watch({"type": "services"}))
     assert progress.query() == {}
     assert progress.news({"a": []}, 5) == (True, {"a": []})
     assert progress.query() == {"index": "5"}
@@ -87,19 +87,19 @@ def test_only_changes_are_news() -> None:
 
 
 def test_an_event_is_told_once() -> None:
-    progress = Progress(parse_watch({"type": "event"}))
+    progress = WatchProgress(parse_watch({"type": "event"}))
     one, two = ({"ID": one} for one in IDS)
     assert progress.news([one], event_index(IDS[0])) == (True, [one])
     assert progress.news([one, two], event_index(IDS[1])) == (True, [two])
     progress.failed()
     assert progress.news([one, two], event_index(IDS[1])) == (False, [])
-    late = Progress(parse_watch({"type": "event"}), old_events=False)
+    late = WatchProgress(parse_watch({"type": "event"}), old_events=False)
     assert late.news([one], event_index(IDS[0])) == (False, [])
     assert late.news([one, two], event_index(IDS[1])) == (True, [two])
 
 
 def test_a_local_service_is_followed_by_its_hash() -> None:
-    progress = Progress(parse_watch({"type": "agent_service", "service_id": "w"}))
+    progress = WatchProgress(parse_watch({"type": "agent_service", "service_id": "w"}))
     assert progress.news({"ContentHash": "h1", "Port": 1}, 0)[0] is True
     assert progress.query() == {"hash": "h1"}
     assert progress.news({"ContentHash": "h1", "Port": 1}, 0)[0] is False
@@ -107,4 +107,4 @@ def test_a_local_service_is_followed_by_its_hash() -> None:
 
 
 def test_a_missing_key_is_null() -> None:
-    assert Progress(parse_watch({"type": "key", "key": "a"})).news(None, 3) == (True, None)
+    assert WatchProgress(parse_watch({"type": "key", "key": "a"})).news(None, 3) == (True, None)

@@ -6,7 +6,7 @@ import re
 
 from hypothesis import given, strategies
 
-from proconsul.domain.spiffe import AgentId, ServiceId
+from proconsul.domain.spiffe import AgentId, SpiffeServiceId
 from proconsul.envoy.rbac import ServiceAccess, allowed_identities
 
 NAMES = strategies.text("ab-.+]é", min_size=1, max_size=4)
@@ -25,7 +25,7 @@ def test_all_services_but_the_denied_ones_fit(denied: set[str], other: str) -> N
         *(name[:2] for name in denied),
         *(name + other for name in denied),
     }:
-        assert fits(ServiceId("x.consul", "default", "dc1", name).uri) == (name not in denied)
+        assert fits(SpiffeServiceId("x.consul", "default", "dc1", name).uri) == (name not in denied)
     assert not fits(AgentId("x.consul", "dc1", other).uri)
 
 

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 from proconsul.envoy.assembly import Assembly, SharedParts
-from proconsul.envoy.resources import CLUSTER, Resource
+from proconsul.envoy.resources import CLUSTER, XdsResource
 
 
 class Parts:
     def __init__(self) -> None:
         self.computed: list[str] = []
 
-    def cluster(self, name: str) -> list[Resource]:
+    def cluster(self, name: str) -> list[XdsResource]:
         self.computed.append(name)
         if name == "wrong":
             raise ValueError("it is wrong")
-        return [Resource(CLUSTER, name, "1", b"")]
+        return [XdsResource(CLUSTER, name, "1", b"")]
 
     def clusters(self, assembly: Assembly, names: list[str]) -> None:
         for name in names:
@@ -26,7 +26,7 @@ def test_proxies_share_a_part_only_if_its_arguments_are_equal() -> None:
     proxies = [(Assembly(shared), name) for name in ("a", "a", "b")]
     for proxy, name in proxies:
         assert proxy.share("part", "key", parts.cluster, name) == [
-            Resource(CLUSTER, name, "1", b"")
+            XdsResource(CLUSTER, name, "1", b"")
         ]
     assert parts.computed == ["a", "b"]
 

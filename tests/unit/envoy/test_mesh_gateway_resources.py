@@ -17,7 +17,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from proconsul.envoy.assembly import Assembly
-from proconsul.envoy.endpoints import Endpoint
+from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.mesh_gateway import (
     LocalServer,
@@ -30,24 +30,24 @@ from proconsul.envoy.resources import CLUSTER, ENDPOINT, LISTENER, ResourceSet
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "envoy" / "mesh_gateway.json"
 BY_NAME = "the cluster with the server name"
-ADDRESSES = tuple(Endpoint(f"192.0.2.{n}", 8443) for n in (3, 1, 2))
+ADDRESSES = tuple(ClusterEndpoint(f"192.0.2.{n}", 8443) for n in (3, 1, 2))
 SNAPSHOT = MeshGatewaySnapshot(
     datacenter="dc1",
     domain="consul",
     trust_domain="1234.consul",
     binds=(Bind("wan", "192.0.2.9", 443), Bind("lan", "10.0.0.9", 8443)),
     datacenters=(
-        RemoteDatacenter("dc3", (Endpoint("gw.dc3.example.com", 443),) * 2, ()),
+        RemoteDatacenter("dc3", (ClusterEndpoint("gw.dc3.example.com", 443),) * 2, ()),
         RemoteDatacenter(
-            "dc2", ADDRESSES, (Endpoint("192.0.2.3", 8443, healthy=False), *ADDRESSES[1:])
+            "dc2", ADDRESSES, (ClusterEndpoint("192.0.2.3", 8443, healthy=False), *ADDRESSES[1:])
         ),
         RemoteDatacenter("dc1", ADDRESSES, ADDRESSES),
     ),
     servers=(
-        LocalServer("s2", Endpoint("10.0.0.2", 8300)),
-        LocalServer("S1", Endpoint("10.0.0.1", 8300, healthy=False)),
+        LocalServer("s2", ClusterEndpoint("10.0.0.2", 8300)),
+        LocalServer("S1", ClusterEndpoint("10.0.0.1", 8300, healthy=False)),
     ),
-    services=(LocalService("web", (Endpoint("10.0.0.5", 20000, weight=9),)),),
+    services=(LocalService("web", (ClusterEndpoint("10.0.0.5", 20000, weight=9),)),),
     wan_federation=True,
 )
 
@@ -125,7 +125,7 @@ def test_listener_without_anything_behind_it() -> None:
 
 
 def test_host_names_go_into_the_cluster_together_with_addresses() -> None:
-    mixed = (Endpoint("gw.example.com", 443), Endpoint("192.0.2.1", 443))
+    mixed = (ClusterEndpoint("gw.example.com", 443), ClusterEndpoint("192.0.2.1", 443))
     snapshot = replace(SNAPSHOT, datacenters=(RemoteDatacenter("dc2", mixed, mixed),))
     resources = resources_of(snapshot)
     cluster = decoded(resources)["clusters"]["server.dc2.consul"]
@@ -138,12 +138,12 @@ def test_odd_names_and_addresses_do_not_spoil_the_rest() -> None:
     snapshot = replace(
         SNAPSHOT,
         servers=(
-            LocalServer("*", Endpoint("10.0.0.7", 8300)),
-            LocalServer("a b", Endpoint("10.0.0.7", 8300)),
-            LocalServer("", Endpoint("10.0.0.7", 8300)),
-            LocalServer("s1", Endpoint("", 8300)),
-            LocalServer("x.y", Endpoint("10.0.0.7", 0)),
-            LocalServer("s2", Endpoint("10.0.0.2", 8300)),
+            LocalServer("*", ClusterEndpoint("10.0.0.7", 8300)),
+            LocalServer("a b", ClusterEndpoint("10.0.0.7", 8300)),
+            LocalServer("", ClusterEndpoint("10.0.0.7", 8300)),
+            LocalServer("s1", ClusterEndpoint("", 8300)),
+            LocalServer("x.y", ClusterEndpoint("10.0.0.7", 0)),
+            LocalServer("s2", ClusterEndpoint("10.0.0.2", 8300)),
         ),
     )
     resources = resources_of(snapshot)

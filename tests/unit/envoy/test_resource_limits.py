@@ -14,7 +14,7 @@ from proconsul.domain.gateways import GatewayService
 from proconsul.domain.intention_permissions import IntentionHTTPPermission, IntentionPermission
 from proconsul.envoy import tls
 from proconsul.envoy.assembly import Assembly
-from proconsul.envoy.endpoints import Endpoint
+from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.listeners import Bind, gateway_listeners
 from proconsul.envoy.rbac import ServiceAccess, allowed_identities
 from proconsul.envoy.resources import (
@@ -45,7 +45,9 @@ def _allowing(count: int) -> ServiceAccess:
 def _sidecar(
     protocol: str, access: ServiceAccess, config: Mapping[str, Any] | None = None
 ) -> ResourceSet:
-    snapshot = SidecarSnapshot(TRUST, LEAF, BIND, Endpoint("::1", 2), protocol, access, config)
+    snapshot = SidecarSnapshot(
+        TRUST, LEAF, BIND, ClusterEndpoint("::1", 2), protocol, access, config
+    )
     return sidecar_resources(snapshot, Assembly())
 
 

@@ -9,7 +9,7 @@ from proxy_support import chain_of
 
 from proconsul.domain.config_entries import kinds
 from proconsul.envoy.assembly import Assembly
-from proconsul.envoy.endpoints import Endpoint
+from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.resources import CLUSTER
 from proconsul.envoy.upstreams import ResolvedUpstream, UpstreamTarget, add_clusters
 
@@ -26,10 +26,10 @@ def clusters(
     )
     targets = {
         "db.default.dc1": UpstreamTarget(
-            "dc1", "at-home", "", (Endpoint("10.0.0.1", 1, is_healthy),)
+            "dc1", "at-home", "", (ClusterEndpoint("10.0.0.1", 1, is_healthy),)
         ),
         "db.default.dc2": UpstreamTarget(
-            "dc2", "abroad", "", (Endpoint("10.0.0.2", 1),), by_gateway
+            "dc2", "abroad", "", (ClusterEndpoint("10.0.0.2", 1),), by_gateway
         ),
     }
     assembly = Assembly()

@@ -25,7 +25,7 @@ from proconsul.federation.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.locator import GatewayLocator
 from proconsul.net.stream import MemoryStream, Stream, memory_pair
 from proconsul.net.tls_errors import TlsNameError
-from proconsul.rpc.dialer import Destination, Hop, HopError, Purpose
+from proconsul.rpc.dialer import Destination, DialStage, HopError, Purpose
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.certs import TestAuthority
 from proconsul.testing.waiting import until
@@ -87,7 +87,7 @@ def works(stream: Stream) -> Callable[[], Awaitable[Stream]]:
     return act
 
 
-def fails(hop: Hop, reason: str = "no") -> Callable[[], Awaitable[Stream]]:
+def fails(hop: DialStage, reason: str = "no") -> Callable[[], Awaitable[Stream]]:
     async def act() -> Stream:
         raise HopError(hop, "", reason)
 
@@ -145,7 +145,7 @@ def test_without_gateways_the_hop_says_why() -> None:
         dialer, _, _ = make(Net())
         with pytest.raises(HopError, match="mesh gateway") as caught:
             await dialer.dial(TO, Purpose.RPC_MULTI, soon())
-        assert caught.value.hop is Hop.NO_GATEWAY
+        assert caught.value.hop is DialStage.NO_GATEWAY
         assert caught.value.datacenter == "dc2"
 
     run_in_memory(main)
@@ -154,7 +154,7 @@ def test_without_gateways_the_hop_says_why() -> None:
 def test_a_refusal_moves_on_at_once_and_is_remembered() -> None:
     async def main() -> None:
         stream = memory_pair()[0]
-        net = Net(g1=fails(Hop.DIAL), g2=works(stream))
+        net = Net(g1=fails(DialStage.DIAL), g2=works(stream))
         dialer, locator, _ = make(net, A, B)
         now = asyncio.get_running_loop().time
         assert await dialer.dial(TO, Purpose.RPC_MULTI, soon()) is stream
@@ -162,7 +162,7 @@ def test_a_refusal_moves_on_at_once_and_is_remembered() -> None:
         assert [g.address for g in gateways] == [B, A]
         assert locator.is_failed(gateways[1], "dc2", now())
         net.behaviour["g1"] = works(memory_pair()[0])
-        net.behaviour["g2"] = fails(Hop.DIAL)
+        net.behaviour["g2"] = fails(DialStage.DIAL)
         await dialer.dial(TO, Purpose.RPC_MULTI, soon())
         assert not locator.is_failed(gateways[1], "dc2", now()), "it worked again"
 
@@ -188,7 +188,7 @@ def test_a_blackhole_costs_a_head_start_and_is_abandoned() -> None:
 
 def test_a_gateway_is_not_blamed_if_the_caller_left_it_no_time() -> None:
     async def main() -> None:
-        dialer, locator, _ = make(Net(g1=fails(Hop.TLS, "TLS handshake timed out")), A)
+        dialer, locator, _ = make(Net(g1=fails(DialStage.TLS, "TLS handshake timed out")), A)
         now = asyncio.get_running_loop().time
         (gateway,) = locator.candidates("dc2", now())
         for left_s, is_blamed in ((dialer_module.HEAD_START_S / 2, False), (60.0, True)):
@@ -262,12 +262,16 @@ def test_a_cancelled_dial_leaves_nothing_behind() -> None:
 
 def test_the_failure_that_got_furthest_is_told_with_all_others() -> None:
     async def main() -> None:
-        net = Net(g1=fails(Hop.DIAL, "refused"), g2=fails(Hop.TLS, "bad"), g3=fails(Hop.SNI, "eof"))
+        net = Net(
+            g1=fails(DialStage.DIAL, "refused"),
+            g2=fails(DialStage.TLS, "bad"),
+            g3=fails(DialStage.SNI, "eof"),
+        )
         dialer, _, _ = make(net, A, B, C)
         with pytest.raises(HopError) as caught:
             await dialer.dial(TO, Purpose.RPC_MULTI, soon())
         error = caught.value
-        assert (error.hop, error.gateway) == (Hop.TLS, "10.1.0.2:1")
+        assert (error.hop, error.gateway) == (DialStage.TLS, "10.1.0.2:1")
         assert "10.1.0.1:1: dial: refused" in str(error)
         assert "10.1.0.3:1: SNI: eof" in str(error)
         assert isinstance(error.__cause__, HopError)
@@ -302,17 +306,17 @@ def test_hops_of_real_connections(tmp_path: Path) -> None:
             await until(lambda: traffic.connections == 0)
             assert traffic.sent > 300
             assert traffic.received > 300
-            assert (await hop(closed_port(), "server.dc2.consul")).hop is Hop.DIAL
+            assert (await hop(closed_port(), "server.dc2.consul")).hop is DialStage.DIAL
             error = await hop(via, "server.dc9.consul")
-            assert error.hop is Hop.SNI
+            assert error.hop is DialStage.SNI
             assert "does not route" in error.reason
             error = await hop(via, "s1.server.dc2.consul")
-            assert error.hop is Hop.TLS
+            assert error.hop is DialStage.TLS
             assert isinstance(error.__cause__, TlsNameError)
             assert error.__cause__.offered == ("server.dc2.consul",)
-            assert (await hop(via, "server.dc2.consul", "h2")).hop is Hop.ALPN
-            assert (await hop(via, "x" * 70 + ".server.dc2.consul")).hop is Hop.SNI
-            assert (await hop(via, "a..server.dc2.consul")).hop is Hop.SNI
+            assert (await hop(via, "server.dc2.consul", "h2")).hop is DialStage.ALPN
+            assert (await hop(via, "x" * 70 + ".server.dc2.consul")).hop is DialStage.SNI
+            assert (await hop(via, "a..server.dc2.consul")).hop is DialStage.SNI
             await until(lambda: traffic.connections == 0)
 
     run(main)

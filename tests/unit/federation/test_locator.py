@@ -16,7 +16,7 @@ from proconsul.federation.locator import (
     REPLICATION_FAILURES_BEFORE_BYPASS,
     Gateway,
     GatewayLocator,
-    Source,
+    GatewaySource,
     addresses,
     usable,
 )
@@ -34,7 +34,7 @@ def primary_state() -> list:  # type: ignore[type-arg]
     return [state("dc1", gateway_node(("10.1.0.1", 8443), WAN))]
 
 
-def sources(found: list[Gateway]) -> list[Source]:
+def sources(found: list[Gateway]) -> list[GatewaySource]:
     return [gateway.source for gateway in found]
 
 
@@ -61,7 +61,7 @@ def test_first_state_configured_addresses_alone() -> None:
     assert it.candidates("dc1", 0) == []
     assert "no mesh gateway is known" in it.describe()
     it.set_fallback([FALLBACK, FALLBACK])
-    assert it.candidates("dc1", 0) == [Gateway(FALLBACK, Source.CONFIGURED)]
+    assert it.candidates("dc1", 0) == [Gateway(FALLBACK, GatewaySource.CONFIGURED)]
     assert it.candidates("dc3", 0) == [], "other datacenters are reached by local gateways only"
     assert not it.in_normal_state
 
@@ -71,8 +71,8 @@ def test_second_state_replicated_addresses_and_configured_ones() -> None:
     it.set_fallback([FALLBACK, WAN])
     it.update(primary_state())
     assert {(g.address, g.source) for g in it.known("dc1")} == {
-        (WAN, Source.REPLICATED),
-        (FALLBACK, Source.CONFIGURED),
+        (WAN, GatewaySource.REPLICATED),
+        (FALLBACK, GatewaySource.CONFIGURED),
     }
     assert not it.in_normal_state
 
@@ -81,8 +81,8 @@ def test_third_state_local_gateways_first() -> None:
     it = locator()
     it.set_fallback([FALLBACK])
     it.update(primary_state(), [gateway_node(LOCAL)])
-    assert it.candidates("dc1", 0)[0] == Gateway(LOCAL, Source.CATALOG)
-    assert it.candidates("dc3", 0) == [Gateway(LOCAL, Source.CATALOG)]
+    assert it.candidates("dc1", 0)[0] == Gateway(LOCAL, GatewaySource.CATALOG)
+    assert it.candidates("dc3", 0) == [Gateway(LOCAL, GatewaySource.CATALOG)]
     assert it.in_normal_state
     assert "local mesh gateways" in it.describe()
 
@@ -91,7 +91,7 @@ def test_a_restarted_server_starts_with_stored_states() -> None:
     it = locator()
     it.update([*primary_state(), state("dc2", gateway_node(LOCAL))])
     assert it.in_normal_state
-    assert it.candidates("dc1", 0)[0].source is Source.CATALOG
+    assert it.candidates("dc1", 0)[0].source is GatewaySource.CATALOG
 
 
 def test_the_catalog_is_preferred_to_our_own_federation_state() -> None:
@@ -110,8 +110,8 @@ def test_a_leader_bypasses_local_gateways_after_three_failures() -> None:
     assert it.in_normal_state
     it.replication_failed()
     assert not it.in_normal_state
-    assert sources(it.candidates("dc1", 0))[-1] is Source.CATALOG, "not forgotten, but last"
-    assert set(sources(it.candidates("dc1", 0))) == set(Source)
+    assert sources(it.candidates("dc1", 0))[-1] is GatewaySource.CATALOG, "not forgotten, but last"
+    assert set(sources(it.candidates("dc1", 0))) == set(GatewaySource)
     assert it.candidates("dc3", 0) == [Gateway(LOCAL)]
     assert "failed 3 times" in it.describe()
     it.replication_succeeded()
@@ -230,7 +230,7 @@ def test_candidates_are_always_exactly_the_known_gateways(steps: list, target: s
         failed = [it.is_failed(g, target, now) for g in found]
         assert failed == sorted(failed)
         if target != "dc1":
-            assert all(g.source is Source.CATALOG for g in found)
+            assert all(g.source is GatewaySource.CATALOG for g in found)
 
 
 def test_only_so_many_gateways_of_a_datacenter_are_used() -> None:

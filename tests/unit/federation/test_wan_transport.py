@@ -15,7 +15,7 @@ from proconsul.federation import wan_transport
 from proconsul.federation.names import NodeNameError
 from proconsul.federation.wan_transport import QUEUE_PACKETS, WanTransport
 from proconsul.net.stream import MemoryStream, PeerInfo, Stream, StreamError, memory_pair
-from proconsul.rpc.dialer import Destination, Hop, HopError, Purpose
+from proconsul.rpc.dialer import Destination, DialStage, HopError, Purpose
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.wire.memberlist_packet import PACKET_BYTES_MAX
@@ -38,7 +38,7 @@ class FakeDialer:
         if self.gate is not None:
             await self.gate.wait()
         if self.fails:
-            raise HopError(Hop.NO_GATEWAY, to.datacenter, "none")
+            raise HopError(DialStage.NO_GATEWAY, to.datacenter, "none")
         near, far = memory_pair()
         self.far.append(far)
         return near

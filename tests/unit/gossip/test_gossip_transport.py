@@ -10,7 +10,7 @@ import pytest
 import uvloop
 from gossip_in_memory import MemoryNetwork, MemoryTransport
 
-from proconsul.gossip.transport import GossipTransport, SocketTransport, TransportError
+from proconsul.gossip.transport import GossipBindError, GossipTransport, SocketTransport
 from proconsul.net.stream import Stream
 from proconsul.util.errors import ProconsulError
 
@@ -90,7 +90,7 @@ def test_an_address_in_use_is_refused_by_name(kind: Kind):
         one, inbox = kind.make(), Inbox()
         await one.start(inbox.packet, inbox.stream)
         two = kind.make(one.address[1])
-        with pytest.raises(TransportError, match=str(one.address[1])):
+        with pytest.raises(GossipBindError, match=str(one.address[1])):
             await two.start(inbox.packet, inbox.stream)
         await two.aclose()
         await one.aclose()
@@ -104,7 +104,7 @@ def test_a_port_that_somebody_has_is_named(kind_of_socket: socket.SocketKind) ->
     async def scenario(port: int) -> None:
         inbox = Inbox()
         transport = SocketTransport("127.0.0.1", port)
-        with pytest.raises(TransportError) as caught:
+        with pytest.raises(GossipBindError) as caught:
             await transport.start(inbox.packet, inbox.stream)
         assert f"127.0.0.1:{port}: Address already in use" in str(caught.value)
 

@@ -20,7 +20,7 @@ from typing_extensions import override
 from proconsul.net.intake import QUIET_S, SLICE_S, Backlog, Intake, running_intake
 from proconsul.net.stream import StreamError, memory_pair
 from proconsul.net.tcp import TcpStream, connect
-from proconsul.net.tcp_server import Server
+from proconsul.net.tcp_server import TcpServer
 from proconsul.net.tls import TlsStream
 from proconsul.runtime.clients import client as current_client
 from proconsul.testing.waiting import until
@@ -113,7 +113,7 @@ def test_a_loop_iteration_handles_one_slow_chunk_and_the_end_comes_last(
 
     async def run() -> None:
         running_intake().clock = lambda: receiver.now
-        server = Server(handle)
+        server = TcpServer(handle)
         await server.start("127.0.0.1", 0)
         client = await connect(server.address, asyncio.get_running_loop().time() + 30)
         await client.write(bytes(range(100)))

@@ -19,7 +19,7 @@ from proconsul.net.stream import (
     memory_pair,
 )
 from proconsul.net.tcp import TcpStream, connect
-from proconsul.net.tcp_server import Server
+from proconsul.net.tcp_server import TcpServer
 from proconsul.net.tls import client_handshake, server_handshake
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc.yamux.session import YamuxSession
@@ -44,7 +44,7 @@ async def tcp(_directory: Path) -> AsyncIterator[Pair]:
         accepted.set_result(stream)
         await done.wait()
 
-    server = Server(handle)
+    server = TcpServer(handle)
     await server.start("127.0.0.1", 0)
     near = await connect(server.address, loop.time() + 5)
     try:

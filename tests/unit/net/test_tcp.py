@@ -10,7 +10,7 @@ import uvloop
 
 from proconsul.net.stream import Receiver, StreamError
 from proconsul.net.tcp import ConnectError, TcpStream, connect
-from proconsul.net.tcp_server import Server
+from proconsul.net.tcp_server import TcpServer
 
 
 def run(test: Callable[[], Awaitable[None]]) -> None:
@@ -32,7 +32,7 @@ async def greet(stream: TcpStream) -> None:
 
 def test_refused_is_told_from_other_failures() -> None:
     async def test() -> None:
-        server = Server(greet)
+        server = TcpServer(greet)
         await server.start("127.0.0.1", 0)
         address = server.address
         await server.aclose()
@@ -48,7 +48,7 @@ def test_refused_is_told_from_other_failures() -> None:
 
 def test_local_address() -> None:
     async def test() -> None:
-        server = Server(greet)
+        server = TcpServer(greet)
         await server.start("127.0.0.1", 0)
         stream = await connect(server.address, soon(), ("127.0.0.3", 0))
         assert stream.local_address[0] == "127.0.0.3"
@@ -61,7 +61,7 @@ def test_local_address() -> None:
 
 def test_connections_are_bounded() -> None:
     async def test() -> None:
-        server = Server(greet, max_connections=1)
+        server = TcpServer(greet, max_connections=1)
         await server.start("127.0.0.1", 0)
         first = await connect(server.address, soon())
         assert await first.read_exactly(5) == b"hello"
@@ -87,7 +87,7 @@ def test_peek_leaves_the_byte() -> None:
             first.append(await stream.peek())
             await stream.write(await stream.read_exactly(3))
 
-        server = Server(peek)
+        server = TcpServer(peek)
         await server.start("127.0.0.1", 0)
         stream = await connect(server.address, soon())
         await stream.write(b"\x16ab")
@@ -102,7 +102,7 @@ def test_peek_leaves_the_byte() -> None:
 
 def test_closing_the_server_ends_its_handlers() -> None:
     async def test() -> None:
-        server = Server(greet)
+        server = TcpServer(greet)
         await server.start("127.0.0.1", 0)
         stream = await connect(server.address, soon())
         assert await stream.read_exactly(5) == b"hello"
@@ -128,7 +128,7 @@ def test_a_receiver_that_pauses_while_it_gets_what_was_buffered_stays_paused() -
 
     async def test() -> None:
         nonlocal stream
-        server = Server(greet)
+        server = TcpServer(greet)
         await server.start("127.0.0.1", 0)
         stream = await connect(server.address, soon())
         await stream.peek()
@@ -146,7 +146,7 @@ def test_a_receiver_that_pauses_while_it_gets_what_was_buffered_stays_paused() -
 
 def test_a_connection_that_arrives_as_the_server_closes_is_dropped() -> None:
     async def test() -> None:
-        closed, other = Server(greet), Server(greet)
+        closed, other = TcpServer(greet), TcpServer(greet)
         await other.start("127.0.0.1", 0)
         stream = await connect(other.address, soon())
         await closed.aclose()

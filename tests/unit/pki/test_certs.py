@@ -12,9 +12,9 @@ from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from proconsul.pki.certs import (
-    CertificateError,
+    CertificateRole,
     KeyPair,
-    Role,
+    SigningError,
     create_ca,
     create_certificate,
     write_new,
@@ -23,7 +23,9 @@ from proconsul.pki.certs import (
 
 def test_server_certificate() -> None:
     ca = create_ca(name_constraints=["consul", "localhost"])
-    pair = create_certificate(ca, Role.SERVER, datacenter="dc2", node="s1", ip_addresses=["::1"])
+    pair = create_certificate(
+        ca, CertificateRole.SERVER, datacenter="dc2", node="s1", ip_addresses=["::1"]
+    )
     certificate = x509.load_pem_x509_certificate(pair.certificate)
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert names.get_values_for_type(x509.DNSName) == [
@@ -38,14 +40,14 @@ def test_server_certificate() -> None:
 
 
 def test_key_of_another_ca_is_refused() -> None:
-    with pytest.raises(CertificateError, match="does not belong"):
-        create_certificate(KeyPair(create_ca().certificate, create_ca().key), Role.CLI)
+    with pytest.raises(SigningError, match="does not belong"):
+        create_certificate(KeyPair(create_ca().certificate, create_ca().key), CertificateRole.CLI)
 
 
 def test_a_leaf_cannot_sign() -> None:
-    leaf = create_certificate(create_ca(), Role.CLIENT)
-    with pytest.raises(CertificateError, match="is not allowed to sign"):
-        create_certificate(leaf, Role.CLIENT)
+    leaf = create_certificate(create_ca(), CertificateRole.CLIENT)
+    with pytest.raises(SigningError, match="is not allowed to sign"):
+        create_certificate(leaf, CertificateRole.CLIENT)
 
 
 def test_secret_files(tmp_path: Path) -> None:

@@ -14,12 +14,12 @@ from proconsul.raft.applier import Replace
 from proconsul.raft.core.types import Config, ConfigurationError
 from proconsul.raft.node import NodeConfig, RaftNode
 from proconsul.raft.snapshots import FileSnapshotStore
-from proconsul.raft.store import LmdbStore, Store
+from proconsul.raft.store import LmdbStore, RaftStore
 from proconsul.raft.transport import Transport
 from proconsul.runtime.loops import EventLoop
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
-from proconsul.wire.raft import Server, Suffrage
+from proconsul.wire.raft import RaftPeer, Suffrage
 
 FAST = Config(1.0, 1.0, 1.0, 0.01, trailing_logs=20)
 """With shorter times, a slow disk or a busy machine causes elections."""
@@ -62,11 +62,11 @@ class Member:
         self.leading: list[bool] = []
         self.failures: list[Exception] = []
         self.metrics = Metrics()
-        self.open_store: Callable[[Path], Store] = LmdbStore
+        self.open_store: Callable[[Path], RaftStore] = LmdbStore
         self.address = ""
         self.own: EventLoop | None = None
         """Raft's event loop, if not the test's."""
-        self.listener = tcp_server.Server(self._serve, name="raft")
+        self.listener = tcp_server.TcpServer(self._serve, name="raft")
 
     async def _serve(self, stream: PushStream) -> None:
         await self.node.serve(stream)
@@ -125,7 +125,7 @@ async def cluster(
         member.own = own
         await member.listen()
     servers = [
-        Server(Suffrage.VOTER, m.name, m.address) for m in members if m.name in (voters or names)
+        RaftPeer(Suffrage.VOTER, m.name, m.address) for m in members if m.name in (voters or names)
     ]
     for member in members:
         await member.start()

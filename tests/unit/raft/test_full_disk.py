@@ -12,12 +12,12 @@ import pytest
 from raft_support import Member, leader_of, soon
 from typing_extensions import override
 
-from proconsul.raft.core.types import Output, RaftError, SnapshotMeta
+from proconsul.raft.core.types import RaftError, RaftOutput, SnapshotMeta
 from proconsul.raft.errors import WriteHeldUp
 from proconsul.raft.snapshots import FileSnapshotStore, Sink, SnapshotError
 from proconsul.raft.store import DiskFull, LmdbStore, StoreError
 from proconsul.testing.waiting import until
-from proconsul.wire.raft import Configuration, Server, Suffrage
+from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 
 
 class Disk(LmdbStore):
@@ -33,7 +33,7 @@ class Disk(LmdbStore):
         self.go.set()
 
     @override
-    def write(self, outputs: Sequence[Output]) -> None:
+    def write(self, outputs: Sequence[RaftOutput]) -> None:
         self.tried += 1
         assert self.go.wait(20)
         if self.full:
@@ -54,7 +54,7 @@ async def _members(path: Path, names: str) -> tuple[list[Member], dict[str, Disk
     for member in members:
         member.open_store = partial(opener, member.name)
         await member.listen()
-    servers = [Server(Suffrage.VOTER, m.name, m.address) for m in members]
+    servers = [RaftPeer(Suffrage.VOTER, m.name, m.address) for m in members]
     for member in members:
         await member.start()
         await member.node.bootstrap(servers)

@@ -10,7 +10,7 @@ import lmdb
 import pytest
 
 from proconsul.raft import journal, records
-from proconsul.raft.core.types import HardState, Output
+from proconsul.raft.core.types import HardState, RaftOutput
 from proconsul.raft.store import LmdbStore, StoreError
 from proconsul.wire.raft import Entry, LogType, encode_entry
 
@@ -22,7 +22,7 @@ def _entry(index: int, size: int = 10) -> Entry:
 
 
 def _write(store: LmdbStore, *entries: Entry) -> None:
-    store.write([Output(1, append=list(entries))])
+    store.write([RaftOutput(1, append=list(entries))])
 
 
 def _log(path: Path) -> list[Entry | None]:
@@ -42,7 +42,7 @@ def _crashed(path: Path) -> Path:
 
 def _three_batches(path: Path) -> None:
     store = LmdbStore(path)
-    store.write([Output(1, HardState(1))])
+    store.write([RaftOutput(1, HardState(1))])
     for index in range(1, 4):
         _write(store, _entry(index))
     store.close()
@@ -52,7 +52,7 @@ def test_a_batch_of_new_entries_costs_one_sync(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = LmdbStore(tmp_path)
-    store.write([Output(1, HardState(1))])
+    store.write([RaftOutput(1, HardState(1))])
     before, synced = (tmp_path / "data.mdb").read_bytes(), []
     sync = os.fdatasync
 
@@ -61,7 +61,7 @@ def test_a_batch_of_new_entries_costs_one_sync(
         sync(fd)
 
     monkeypatch.setattr(os, "fdatasync", counted)
-    store.write([Output(2, append=[_entry(1), _entry(2)]), Output(3, append=[_entry(3)])])
+    store.write([RaftOutput(2, append=[_entry(1), _entry(2)]), RaftOutput(3, append=[_entry(3)])])
     assert synced == [str(tmp_path / "journal")]
     assert (tmp_path / "data.mdb").read_bytes() == before
     store.close()
@@ -72,16 +72,16 @@ def test_every_batch_is_there_after_a_crash(tmp_path: Path) -> None:
     store = LmdbStore(tmp_path / "log")
     expected: list[Entry | None] = []
     steps = [
-        Output(1, append=[_entry(1), _entry(2)]),
-        Output(2, append=[_entry(3)]),
-        Output(3, HardState(1, 1, b"a:1")),
-        Output(4, append=[_entry(4)]),
-        Output(5, append=[_entry(5, journal.BATCH_BYTES_MAX)]),
-        Output(6, append=[_entry(6)]),
-        Output(7, truncate_from=6, append=[_entry(6, 20)]),
-        Output(8, append=[_entry(7)]),
-        Output(9, delete_to=4),
-        Output(10, append=[_entry(8)]),
+        RaftOutput(1, append=[_entry(1), _entry(2)]),
+        RaftOutput(2, append=[_entry(3)]),
+        RaftOutput(3, HardState(1, 1, b"a:1")),
+        RaftOutput(4, append=[_entry(4)]),
+        RaftOutput(5, append=[_entry(5, journal.BATCH_BYTES_MAX)]),
+        RaftOutput(6, append=[_entry(6)]),
+        RaftOutput(7, truncate_from=6, append=[_entry(6, 20)]),
+        RaftOutput(8, append=[_entry(7)]),
+        RaftOutput(9, delete_to=4),
+        RaftOutput(10, append=[_entry(8)]),
     ]
     for out in steps:
         store.write([out])
@@ -95,7 +95,7 @@ def test_every_batch_is_there_after_a_crash(tmp_path: Path) -> None:
 def test_a_full_journal_moves_on_to_lmdb(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal, "ENTRIES_MAX", 4096)  # so that small entries can fill the file
     store = LmdbStore(tmp_path / "log")
-    store.write([Output(1, HardState(1))])
+    store.write([RaftOutput(1, HardState(1))])
     records_max = journal.FILE_BYTES // _PAGE
     for index in range(1, records_max + 3):
         _write(store, _entry(index))
@@ -162,7 +162,7 @@ def test_an_older_copy_of_the_log_does_not_go_with_the_journal(
     older = (tmp_path / "data.mdb").read_bytes()
     store = LmdbStore(tmp_path)
     for number in range(generations):
-        store.write([Output(1, HardState(2 + number))])
+        store.write([RaftOutput(1, HardState(2 + number))])
         _write(store, _entry(4 + number))
     store.close()
     (tmp_path / "data.mdb").write_bytes(older)
@@ -177,9 +177,9 @@ def test_a_value_that_looks_like_a_newer_record_does_no_harm(tmp_path: Path) -> 
     before = encode_entry(Entry(1, 1, LogType.COMMAND, value)).index(head)
     shift = -(journal._HEADER.size + journal._ENTRY.size + before) % _PAGE
     store = LmdbStore(tmp_path)
-    store.write([Output(1, HardState(1))])
+    store.write([RaftOutput(1, HardState(1))])
     _write(store, Entry(1, 1, LogType.COMMAND, bytes(shift) + value))
-    store.write([Output(1, HardState(2))])
+    store.write([RaftOutput(1, HardState(2))])
     _write(store, _entry(2))
     store.close()
     assert (tmp_path / "journal").read_bytes()[_PAGE:].startswith(head)
@@ -188,7 +188,7 @@ def test_a_value_that_looks_like_a_newer_record_does_no_harm(tmp_path: Path) -> 
 
 def test_a_log_without_a_journal_gets_one(tmp_path: Path) -> None:
     store = LmdbStore(tmp_path)
-    store.write([Output(1, HardState(1), append=[_entry(1)])])
+    store.write([RaftOutput(1, HardState(1), append=[_entry(1)])])
     store.close()
     (tmp_path / "journal").unlink()
     env = lmdb.open(str(tmp_path), max_dbs=4)

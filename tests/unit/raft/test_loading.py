@@ -10,7 +10,7 @@ import pytest
 
 from proconsul.raft import snapshots as snapshots_module
 from proconsul.raft.core.log import Compacted
-from proconsul.raft.core.types import HardState, Output, SnapshotMeta
+from proconsul.raft.core.types import HardState, RaftOutput, SnapshotMeta
 from proconsul.raft.loading import load
 from proconsul.raft.recovery import last_members
 from proconsul.raft.snapshots import (
@@ -19,10 +19,10 @@ from proconsul.raft.snapshots import (
     Snapshot,
     SnapshotError,
 )
-from proconsul.raft.store import LmdbStore, MemoryStore, Store
-from proconsul.wire.raft import Configuration, Entry, LogType, Server, Suffrage
+from proconsul.raft.store import LmdbStore, MemoryStore, RaftStore
+from proconsul.wire.raft import Configuration, Entry, LogType, RaftPeer, Suffrage
 
-ONE = Configuration((Server(Suffrage.VOTER, "one", "10.0.0.1:8300"),))
+ONE = Configuration((RaftPeer(Suffrage.VOTER, "one", "10.0.0.1:8300"),))
 
 
 def take(store: FileSnapshotStore, index: int, term: int = 1) -> Snapshot:
@@ -33,11 +33,11 @@ def take(store: FileSnapshotStore, index: int, term: int = 1) -> Snapshot:
     return snapshot
 
 
-def log_of(terms: list[int], first: int = 1) -> Store:
+def log_of(terms: list[int], first: int = 1) -> RaftStore:
     """A log whose entries have these terms."""
     store = MemoryStore()
     entries = [Entry(first + i, term, LogType.NOOP, b"") for i, term in enumerate(terms)]
-    store.write([Output(1, HardState(9), append=entries)])
+    store.write([RaftOutput(1, HardState(9), append=entries)])
     return store
 
 

@@ -27,8 +27,8 @@ from proconsul.util.errors import WireError
 from proconsul.wire.raft import (
     AppendEntriesRequest,
     Configuration,
+    RaftPeer,
     RequestVoteRequest,
-    Server,
     Suffrage,
 )
 
@@ -215,7 +215,7 @@ def test_a_server_that_keeps_nothing() -> None:
             NodeConfig("a", "127.0.0.1:1", FAST), fsm, Transport(nowhere), MemoryStore(), snapshots
         )
         await node.start()
-        await node.bootstrap([Server(Suffrage.VOTER, "a", "127.0.0.1:1")])
+        await node.bootstrap([RaftPeer(Suffrage.VOTER, "a", "127.0.0.1:1")])
         assert node.is_leader
         assert await node.apply(b"x", soon()) == (3, b"x")
         assert await node.snapshot() is not None
@@ -321,7 +321,7 @@ def test_a_snapshot_that_the_state_machine_refuses_changes_nothing(tmp_path: Pat
             MemorySnapshotStore(),
         )
         await node.start()
-        await node.bootstrap([Server(Suffrage.VOTER, "a", "127.0.0.1:1")])
+        await node.bootstrap([RaftPeer(Suffrage.VOTER, "a", "127.0.0.1:1")])
         await node.apply(b"kept", soon())
         before = node.stats()
         with pytest.raises(SnapshotError, match="not a state"):

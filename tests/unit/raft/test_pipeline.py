@@ -8,12 +8,12 @@ import pytest
 
 from proconsul.net.stream import memory_pair
 from proconsul.raft.connection import Connection
-from proconsul.raft.pipeline import Encoder, Pipeline
+from proconsul.raft.pipeline import Pipeline, RequestEncoder
 from proconsul.testing import virtual_time
 from proconsul.wire.raft import (
     AppendEntriesRequest,
     AppendEntriesResponse,
-    Response,
+    RaftResponse,
     encode_response,
 )
 
@@ -26,8 +26,8 @@ class Leader:
 
     def __init__(self) -> None:
         ours, self.follower = memory_pair()
-        self.responses: list[Response | None] = []
-        self._pipeline = Pipeline(TIMEOUT_S, Encoder())
+        self.responses: list[RaftResponse | None] = []
+        self._pipeline = Pipeline(TIMEOUT_S, RequestEncoder())
         self.running = asyncio.create_task(self._pipeline.run(Connection(ours)))
 
     async def send(self, count: int = 1) -> None:

@@ -21,12 +21,12 @@ from proconsul.raft.snapshot_archive import (
     read_archive,
     write_archive,
 )
-from proconsul.wire.raft import Configuration, Server, Suffrage
+from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 
 MEMBERS = Configuration(
     (
-        Server(Suffrage.VOTER, "id1", "10.0.0.1:8300"),
-        Server(Suffrage.NONVOTER, "id2", "10.0.0.2:8300"),
+        RaftPeer(Suffrage.VOTER, "id1", "10.0.0.1:8300"),
+        RaftPeer(Suffrage.NONVOTER, "id2", "10.0.0.2:8300"),
     )
 )
 

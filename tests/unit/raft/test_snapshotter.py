@@ -15,7 +15,7 @@ from raft_support import FAST, Recorder, nowhere, soon
 from typing_extensions import override
 
 from proconsul.raft.applier import Replace
-from proconsul.raft.core.types import Channel, LeadershipLost, Output, Role, Send
+from proconsul.raft.core.types import LeadershipLost, RaftOutput, Role, Send, SendMode
 from proconsul.raft.errors import Halted
 from proconsul.raft.node import NodeConfig, RaftNode, RestoreUndecided
 from proconsul.raft.snapshots import (
@@ -36,7 +36,7 @@ from proconsul.wire.raft import (
     InstallSnapshotRequest,
     InstallSnapshotResponse,
     LogType,
-    Server,
+    RaftPeer,
     Suffrage,
     encode_configuration,
     encode_peers,
@@ -44,7 +44,7 @@ from proconsul.wire.raft import (
 
 L, F, G = (f"10.0.0.{i}:8300" for i in (1, 2, 3))
 MEMBERS = Configuration(
-    tuple(Server(Suffrage.VOTER, name, at) for name, at in zip("LFG", (L, F, G), strict=True))
+    tuple(RaftPeer(Suffrage.VOTER, name, at) for name, at in zip("LFG", (L, F, G), strict=True))
 )
 STATE = b"RESTORED\n"
 
@@ -80,7 +80,7 @@ async def _start(path: Path) -> tuple[RaftNode, Slow]:
 async def _alone(path: Path) -> tuple[RaftNode, Slow]:
     """A server that leads itself, with three commands."""
     node, fsm = await _start(path)
-    await node.bootstrap([Server(Suffrage.VOTER, "F", F)])
+    await node.bootstrap([RaftPeer(Suffrage.VOTER, "F", F)])
     await until(lambda: node.is_leader)
     for i in range(3):
         await node.apply(b"old%d" % i, soon())
@@ -322,7 +322,7 @@ def test_what_is_sent_is_what_the_log_begins_with(tmp_path: Path) -> None:
             sent.append(request.last_log_index)
 
         engine.transport.send_snapshot = send_snapshot  # type: ignore[method-assign,assignment]
-        order = Send(1, "G", G, None, Channel.SNAPSHOT)
+        order = Send(1, "G", G, None, SendMode.SNAPSHOT)
         with _slow_commit(node._snapshots) as (reached, go):
             restoring = asyncio.create_task(node.restore(99, io.BytesIO(STATE), soon()))
             await until(reached.is_set)
@@ -372,7 +372,7 @@ def test_a_restore_that_no_quorum_confirms_in_time_is_undecided(tmp_path: Path) 
         store, go = node._store, threading.Event()
         write = store.write
 
-        def slow(outputs: Sequence[Output]) -> None:
+        def slow(outputs: Sequence[RaftOutput]) -> None:
             assert go.wait(10)
             write(outputs)
 

@@ -14,8 +14,8 @@ import lmdb
 import pytest
 
 from proconsul.raft import records
-from proconsul.raft.core.types import HardState, Output
-from proconsul.raft.store import LmdbStore, MemoryStore, Store, StoreError
+from proconsul.raft.core.types import HardState, RaftOutput
+from proconsul.raft.store import LmdbStore, MemoryStore, RaftStore, StoreError
 from proconsul.wire.raft import Entry, LogType, encode_entry
 
 
@@ -25,11 +25,13 @@ def _entries(first: int, last: int, size: int = 3) -> list[Entry]:
 
 @pytest.mark.parametrize("kind", ["lmdb", "memory"])
 def test_stores_agree(tmp_path: Path, kind: str) -> None:
-    store: Store = LmdbStore(tmp_path) if kind == "lmdb" else MemoryStore()
+    store: RaftStore = LmdbStore(tmp_path) if kind == "lmdb" else MemoryStore()
     assert (store.first_index(), store.last_index(), store.get(1)) == (0, 0, None)
     assert store.hard_state() == HardState()
-    store.write([Output(1, HardState(3, 2, b"a:1"), append=_entries(1, 9))])
-    store.write([Output(2, truncate_from=6, append=_entries(6, 7, 5)), Output(3, delete_to=2)])
+    store.write([RaftOutput(1, HardState(3, 2, b"a:1"), append=_entries(1, 9))])
+    store.write(
+        [RaftOutput(2, truncate_from=6, append=_entries(6, 7, 5)), RaftOutput(3, delete_to=2)]
+    )
     assert store.hard_state() == HardState(3, 2, b"a:1")
     assert (store.first_index(), store.last_index()) == (3, 7)
     entry = store.get(6)
@@ -42,7 +44,9 @@ def test_stores_agree(tmp_path: Path, kind: str) -> None:
 def test_lmdb_grows_and_is_there_again(tmp_path: Path) -> None:
     store = LmdbStore(tmp_path, map_bytes=1 << 20)
     for i in range(8):
-        store.write([Output(i, HardState(1), append=_entries(i * 10 + 1, i * 10 + 10, 100_000))])
+        store.write(
+            [RaftOutput(i, HardState(1), append=_entries(i * 10 + 1, i * 10 + 10, 100_000))]
+        )
     store.close()
     again = LmdbStore(tmp_path)
     assert (again.first_index(), again.last_index()) == (1, 80)
@@ -186,7 +190,7 @@ def test_what_is_missing_from_a_log_is_noticed(tmp_path: Path) -> None:
         txn.delete((7).to_bytes(8, "big"), db=logs)
 
     store = LmdbStore(tmp_path / "log")
-    store.write([Output(1, HardState(3, 2, b"a:1"), append=_entries(1, 9))])
+    store.write([RaftOutput(1, HardState(3, 2, b"a:1"), append=_entries(1, 9))])
     store.close()
     shutil.copytree(tmp_path / "log", tmp_path / "copy")
     _conf(tmp_path / "log", without_vote)
@@ -202,7 +206,7 @@ def test_log_that_lost_its_end_is_an_error_not_the_end_of_the_process(
     tmp_path: Path, keep: int
 ) -> None:
     store = LmdbStore(tmp_path)
-    store.write([Output(1, HardState(3, 2, b"a:1"), append=_entries(1, 200, 3000))])
+    store.write([RaftOutput(1, HardState(3, 2, b"a:1"), append=_entries(1, 200, 3000))])
     store.close()
     os.truncate(tmp_path / "data.mdb", keep)
 

@@ -23,6 +23,7 @@ from proconsul.net.stream import (
 from proconsul.raft import pipeline, transport
 from proconsul.raft.connection import PENDING_RESPONSES_MAX, Connection
 from proconsul.raft.engine import Engine, Hooks
+from proconsul.raft.store import RaftStore
 from proconsul.raft.transport import Transport
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.loops import EventLoop
@@ -38,12 +39,12 @@ from proconsul.wire.raft import (
     Entry,
     InstallSnapshotRequest,
     LogType,
-    Request,
+    RaftRequest,
+    RaftResponse,
     RequestPreVoteRequest,
     RequestPreVoteResponse,
     RequestVoteRequest,
     RequestVoteResponse,
-    Response,
     RpcType,
     decode_request,
     encode_request,
@@ -54,7 +55,6 @@ if TYPE_CHECKING:
 
     from proconsul.raft.applier import Applier
     from proconsul.raft.core.machine import Raft
-    from proconsul.raft.store import Store
 
 
 class _Handler:
@@ -63,14 +63,14 @@ class _Handler:
     def __init__(self) -> None:
         self.silent = False
 
-    def handle(self, request: Request) -> asyncio.Future[tuple[Response | None, str]]:
-        future: asyncio.Future[tuple[Response | None, str]]
+    def handle(self, request: RaftRequest) -> asyncio.Future[tuple[RaftResponse | None, str]]:
+        future: asyncio.Future[tuple[RaftResponse | None, str]]
         future = asyncio.get_running_loop().create_future()
         if not self.silent:
             future.set_result((AppendEntriesResponse(1, 0, success=True), ""))
         return future
 
-    async def install(self, request: object, chunks: object) -> tuple[Response | None, str]:
+    async def install(self, request: object, chunks: object) -> tuple[RaftResponse | None, str]:
         raise NotImplementedError
 
     def connection_lost(self, leader: str) -> None:
@@ -148,7 +148,7 @@ def test_a_second_leader_that_is_lost_is_asked_for_beside_the_first() -> None:
             engine = Engine(
                 scope,
                 cast("Transport", SimpleNamespace(refuses=refuses)),
-                cast("Store", None),
+                cast("RaftStore", None),
                 cast("Applier", None),
                 Hooks(),
                 Metrics(),
@@ -172,8 +172,8 @@ class _Voter(_Handler):
     """A server of which only the votes matter."""
 
     @override
-    def handle(self, request: Request) -> asyncio.Future[tuple[Response | None, str]]:
-        future: asyncio.Future[tuple[Response | None, str]]
+    def handle(self, request: RaftRequest) -> asyncio.Future[tuple[RaftResponse | None, str]]:
+        future: asyncio.Future[tuple[RaftResponse | None, str]]
         future = asyncio.get_running_loop().create_future()
         if isinstance(request, RequestPreVoteRequest):
             future.set_result((RequestPreVoteResponse(request.term, granted=True), ""))
@@ -190,7 +190,7 @@ def test_a_server_without_pre_votes_is_found_out_once_until_it_restarts(
     request = RequestPreVoteRequest(5, b"a:1", b"a", 1, 1)
     unaware = [True]
 
-    def decode(kind: int, value: object) -> Request:
+    def decode(kind: int, value: object) -> RaftRequest:
         if kind == RpcType.REQUEST_PRE_VOTE and unaware[0]:
             raise WireError(f"unknown rpc type {kind}")
         return decode_request(kind, value)
@@ -231,7 +231,7 @@ def test_a_leader_that_vanishes_while_it_sends_a_snapshot_is_not_waited_for() ->
         error = ""
 
         @override
-        async def install(self, request: object, chunks: object) -> tuple[Response | None, str]:
+        async def install(self, request: object, chunks: object) -> tuple[RaftResponse | None, str]:
             with pytest.raises(StreamError) as caught:
                 async for _ in cast("AsyncIterator[bytes]", chunks):
                     pass
@@ -252,7 +252,7 @@ def test_a_leader_that_vanishes_while_it_sends_a_snapshot_is_not_waited_for() ->
 def test_what_is_not_wanted_of_a_snapshot_is_no_request() -> None:
     class Handler(_Handler):
         @override
-        async def install(self, request: object, chunks: object) -> tuple[Response | None, str]:
+        async def install(self, request: object, chunks: object) -> tuple[RaftResponse | None, str]:
             async for _ in cast("AsyncIterator[bytes]", chunks):
                 break
             return None, "the disk is full"
@@ -296,9 +296,9 @@ def test_a_request_that_does_not_end_is_given_up(monkeypatch: pytest.MonkeyPatch
 
 def test_entries_leave_in_the_same_step_and_once_encoded(monkeypatch: pytest.MonkeyPatch) -> None:
     """For a single writer, every additional loop iteration adds latency."""
-    encoded: list[Request] = []
+    encoded: list[RaftRequest] = []
 
-    def encode(request: Request) -> bytes:
+    def encode(request: RaftRequest) -> bytes:
         encoded.append(request)
         return encode_request(request)
 
@@ -356,7 +356,7 @@ def test_a_heartbeat_does_not_wait_behind_floods_of_requests_on_other_connection
 
     class Handler(_Handler):
         @override
-        def handle(self, request: Request) -> asyncio.Future[tuple[Response | None, str]]:
+        def handle(self, request: RaftRequest) -> asyncio.Future[tuple[RaftResponse | None, str]]:
             assert isinstance(request, AppendEntriesRequest)
             terms.append(request.term)
             return super().handle(request)
@@ -394,7 +394,7 @@ def test_the_largest_configuration_can_be_received_together_with_its_snapshot() 
     configuration = bytes(_CONFIGURATION_BYTES_MAX)
     request = InstallSnapshotRequest(1, b"a:1", 9, 1, configuration, 1, size=1 << 20)
 
-    async def run() -> Request | None:
+    async def run() -> RaftRequest | None:
         leader, stream = memory_pair()
         sending = asyncio.create_task(leader.write(encode_request(request) + bytes(1 << 20)))
         try:

@@ -11,7 +11,7 @@ from raft_support import Member, leader_of, soon
 from proconsul.raft.errors import Halted
 from proconsul.server.fsm import RaftFsm
 from proconsul.state.errors import FsmError
-from proconsul.wire.raft import Server, Suffrage
+from proconsul.wire.raft import RaftPeer, Suffrage
 
 UNKNOWN = b"\x63\x80"
 
@@ -27,7 +27,7 @@ def test_it_stops_with_an_error_that_says_what_to_do(tmp_path: Path) -> None:
         member = _member(tmp_path)
         await member.listen()
         await member.start()
-        await member.node.bootstrap([Server(Suffrage.VOTER, "a", member.address)])
+        await member.node.bootstrap([RaftPeer(Suffrage.VOTER, "a", member.address)])
         await leader_of([member])
         # One that says that it may be skipped is.
         assert await member.node.apply(bytes((UNKNOWN[0] | 128,)) + b"\x80", soon()) is None

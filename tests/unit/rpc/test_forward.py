@@ -31,7 +31,7 @@ from proconsul.net.stream import PeerInfo
 from proconsul.raft.core.types import LeadershipLost, NotLeader, TransferInProgress
 from proconsul.raft.errors import ApplyTimeout, Halted
 from proconsul.rpc import cross_dc, forward, methods, outages
-from proconsul.rpc.dialer import Destination, Hop, HopError
+from proconsul.rpc.dialer import Destination, DialStage, HopError
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.limits import Rates, RequestLimits
 from proconsul.rpc.table import (
@@ -230,7 +230,7 @@ def test_a_leader_answers_once_it_has_applied_what_others_committed(
 @pytest.mark.parametrize(
     ("failure", "write_again", "read_again"),
     [
-        (HopError(Hop.DIAL, "dc1", "refused"), True, True),
+        (HopError(DialStage.DIAL, "dc1", "refused"), True, True),
         (RemoteError("No cluster leader"), True, True),
         (RemoteError("node is not the leader"), True, True),
         (RemoteError("rpc error making call: leadership transfer in progress"), True, True),
@@ -363,7 +363,7 @@ def test_a_silent_leader_is_not_waited_for_once_another_leads(
 
 def test_other_datacenters_servers_are_tried_in_turn() -> None:
     servers = [server_at(f"s{i}", "dc2") for i in range(5)]
-    failure = HopError(Hop.DIAL, "dc2", "refused")
+    failure = HopError(DialStage.DIAL, "dc2", "refused")
     server = FakeServer(known={"dc2": servers}, outcomes=[failure, encode(ANSWER)])
     assert called(new_forwarder(server), methods.KVS_GET, THERE) == ANSWER
     assert [to for to, _, _ in server.sent] == servers[:2]
@@ -397,7 +397,7 @@ def test_datacenters_without_servers_are_told_apart() -> None:
 def test_a_way_that_is_missing_is_complained_of_once_in_a_while(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    failure = HopError(Hop.DIAL, "dc2", "refused")
+    failure = HopError(DialStage.DIAL, "dc2", "refused")
     server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=[failure])
     elsewhere = kv.KeyRequest(datacenter="dc3", key="a")
 

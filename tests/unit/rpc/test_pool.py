@@ -10,7 +10,7 @@ import pytest
 from rpc_support import NativeDialer, Service, contexts, run, soon
 
 from proconsul.net.stream import PushStream, memory_pair
-from proconsul.rpc.dialer import Destination, Hop, HopError, Purpose
+from proconsul.rpc.dialer import Destination, DialStage, HopError, Purpose
 from proconsul.rpc.direct_dialer import DirectDialer
 from proconsul.rpc.errors import DeadlineError, TransportError
 from proconsul.rpc.limits import SharedLimits
@@ -188,7 +188,7 @@ def test_a_peer_that_closes_while_a_long_request_waits_for_its_window() -> None:
 def test_a_failed_dial_fails_all_who_wait_and_is_tried_again() -> None:
     async def test() -> None:
         pool, dialer = build()
-        dialer.failure = HopError(Hop.DIAL, "dc1", "nobody there")
+        dialer.failure = HopError(DialStage.DIAL, "dc1", "nobody there")
         calls = [asyncio.create_task(pool.rpc(S1, "Test.Echo", b"\x80", soon())) for _ in range(5)]
         results = await asyncio.gather(*calls, return_exceptions=True)
         assert all(isinstance(result, HopError) for result in results)

@@ -13,10 +13,10 @@ from proconsul.domain.errors import NoLeaderError
 from proconsul.domain.operator import SnapshotOp, SnapshotRequest, SnapshotResponse
 from proconsul.net.stream import MemoryStream, StreamError, memory_pair
 from proconsul.rpc import snapshot_stream
-from proconsul.rpc.dialer import Destination, Hop, HopError, Purpose
+from proconsul.rpc.dialer import Destination, DialStage, HopError, Purpose
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.snapshot_stream import (
-    Answer,
+    SnapshotBody,
     SnapshotFailed,
     SnapshotRelay,
     call,
@@ -36,13 +36,13 @@ async def chunks(*parts: bytes) -> AsyncIterator[bytes]:
         yield part
 
 
-def _parts(*parts: bytes) -> Answer:
+def _parts(*parts: bytes) -> SnapshotBody:
     left = list(parts)
 
     async def read() -> bytes:
         return left.pop(0) if left else b""
 
-    return Answer(read, left.clear)
+    return SnapshotBody(read, left.clear)
 
 
 class _Caller:
@@ -54,7 +54,7 @@ class _Caller:
 
     async def snapshot(
         self, request: SnapshotRequest, body: AsyncIterator[bytes]
-    ) -> tuple[SnapshotResponse, Answer]:
+    ) -> tuple[SnapshotResponse, SnapshotBody]:
         self.asked.append(request)
         if self.error is not None:
             raise self.error
@@ -242,10 +242,10 @@ def test_a_peer_that_takes_or_sends_nothing_holds_nothing(monkeypatch: pytest.Mo
     class Endless(_Caller):
         async def snapshot(
             self, request: SnapshotRequest, body: AsyncIterator[bytes]
-        ) -> tuple[SnapshotResponse, Answer]:
+        ) -> tuple[SnapshotResponse, SnapshotBody]:
             if request.op == SnapshotOp.RESTORE:
                 return await super().snapshot(request, body)
-            return SnapshotResponse(), Answer(endless, lambda: released.append(True))
+            return SnapshotResponse(), SnapshotBody(endless, lambda: released.append(True))
 
     async def run() -> None:
         one, two = memory_pair()
@@ -265,7 +265,7 @@ def test_a_peer_that_takes_or_sends_nothing_holds_nothing(monkeypatch: pytest.Mo
 def test_who_cannot_be_dialled_has_got_nothing() -> None:
     class Nowhere:
         async def dial(self, to: Destination, purpose: Purpose, _deadline: float) -> MemoryStream:
-            raise HopError(Hop.DIAL, to.datacenter, "refused")
+            raise HopError(DialStage.DIAL, to.datacenter, "refused")
 
     with pytest.raises(HopError):
         asyncio.run(call(Nowhere(), TO, SnapshotRequest(), nothing(), 99.0))

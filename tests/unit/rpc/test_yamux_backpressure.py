@@ -23,7 +23,7 @@ def test_a_slow_reader_gets_all_answers_and_a_short_one_overtakes_them() -> None
             sessions.append(YamuxSession(stream, client=False, on_stream=accepted.append))
             await sessions[0].wait_closed()
 
-        server = tcp_server.Server(serve)
+        server = tcp_server.TcpServer(serve)
         stack.push_async_callback(server.aclose)
         await server.start("127.0.0.1", 0)
         connection = await tcp.connect(server.address, asyncio.get_running_loop().time() + 30)

@@ -48,7 +48,7 @@ def run(scenario: Callable[[Link], Awaitable[None]]) -> None:
             await YamuxSession(stream, client=False, on_stream=accepted.append).wait_closed()
 
         async with AsyncExitStack() as stack, asyncio.timeout(60):
-            server = tcp_server.Server(serve)
+            server = tcp_server.TcpServer(serve)
             stack.push_async_callback(server.aclose)
             await server.start("127.0.0.1", 0)
             connection = await tcp.connect(server.address, asyncio.get_running_loop().time() + 30)

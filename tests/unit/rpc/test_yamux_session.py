@@ -6,10 +6,9 @@ import pytest
 
 from proconsul.rpc.yamux import core as session
 from proconsul.rpc.yamux.core import (
-    Event,
     RemoteGoAway,
-    Session,
     SessionClosedError,
+    SessionCore,
     SessionFailed,
     StreamData,
     StreamEnded,
@@ -17,20 +16,21 @@ from proconsul.rpc.yamux.core import (
     StreamReset,
     WindowOpened,
     YamuxConfig,
+    YamuxEvent,
 )
 from proconsul.wire import yamux as wire
 
 
-def pair(**settings: object) -> tuple[Session, Session]:
+def pair(**settings: object) -> tuple[SessionCore, SessionCore]:
     config = YamuxConfig(**settings)
-    return Session(config, client=True, now=0.0), Session(config, client=False, now=0.0)
+    return SessionCore(config, client=True, now=0.0), SessionCore(config, client=False, now=0.0)
 
 
-def move(source: Session, target: Session, now: float = 0.0) -> list[Event]:
+def move(source: SessionCore, target: SessionCore, now: float = 0.0) -> list[YamuxEvent]:
     return target.receive(source.take_output(), now)
 
 
-def opened(client: Session, server: Session) -> int:
+def opened(client: SessionCore, server: SessionCore) -> int:
     stream_id = client.open()
     assert move(client, server) == [StreamOffered(stream_id)]
     server.accept(stream_id)
@@ -123,7 +123,7 @@ def test_an_answer_that_nobody_waits_for_is_dropped_whatever_its_size(
     move(server, client)
     assert len(client) == len(server) == 0
 
-    events: list[Event] = []
+    events: list[YamuxEvent] = []
     endless = opened(client, server)
     client.abandon(endless)
     move(client, server)
@@ -221,7 +221,7 @@ def test_go_away_stops_new_streams_and_keeps_old_ones() -> None:
 
 
 def test_many_frames_at_once_are_handled_in_portions() -> None:
-    server = Session(YamuxConfig(), client=False, now=0.0)
+    server = SessionCore(YamuxConfig(), client=False, now=0.0)
     pings = [wire.encode_header(wire.PING, wire.SYN, 0, value) for value in range(2500)]
     answers = []
     server.receive(b"".join(pings), 0.0)
@@ -234,7 +234,7 @@ def test_many_frames_at_once_are_handled_in_portions() -> None:
 
 
 def test_portions_are_smaller_with_many_streams_since_their_ids_may_collide() -> None:
-    server = Session(YamuxConfig(), client=False, now=0.0)
+    server = SessionCore(YamuxConfig(), client=False, now=0.0)
     for stream in range(1, 4 * session.STREAMS_PER_FRAME * 2, 2):
         server.receive(wire.encode_header(wire.WINDOW_UPDATE, wire.SYN, stream, 0), 0.0)
         server.accept(stream)

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from proconsul.server import departure
-from proconsul.wire.raft import Configuration, Server, Suffrage
+from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 
 
 class _Raft:
@@ -19,7 +19,7 @@ class _Raft:
         self.members = ["a", "b", "c"]
 
     def configuration(self) -> tuple[Configuration, int]:
-        servers = tuple(Server(Suffrage.VOTER, name, name) for name in self.members)
+        servers = tuple(RaftPeer(Suffrage.VOTER, name, name) for name in self.members)
         return Configuration(servers), 1
 
     async def leadership_transfer(self, deadline: float) -> None:

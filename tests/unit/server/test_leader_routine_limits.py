@@ -24,7 +24,7 @@ from proconsul.federation import anti_entropy
 from proconsul.pki import certificates
 from proconsul.rpc import methods
 from proconsul.server.acl import leader
-from proconsul.server.acl.replicated import Policies, Tokens
+from proconsul.server.acl.replicated import ReplicatedPolicies, ReplicatedTokens
 from proconsul.server.ca.provider import CaError
 from proconsul.server.kv.leader import LockDelays
 
@@ -86,7 +86,7 @@ def test_gateways_that_cannot_fit_into_a_request_are_not_encoded_to_their_end() 
         asyncio.run(publishing._publish(gateways))
 
 
-@pytest.mark.parametrize("kind", [Policies, Tokens])
+@pytest.mark.parametrize("kind", [ReplicatedPolicies, ReplicatedTokens])
 def test_a_secondary_requests_many_changed_rows_in_parts(kind: Any) -> None:
     answers = {
         methods.ACL_POLICY_BATCH_READ: r.ACLPolicyBatchResponse(policies=[t.ACLPolicy()]),

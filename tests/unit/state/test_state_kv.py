@@ -10,7 +10,7 @@ from proconsul.domain.txn import TxnKVOp, TxnOp, TxnRequest, TxnResult
 from proconsul.state import kv
 from proconsul.state.errors import StateError
 from proconsul.state.fsm import Fsm
-from proconsul.state.txn import Outcome, Tree
+from proconsul.state.txn import TreeResult, TxnOutcome
 from proconsul.util.steps import run_to_completion
 
 
@@ -168,7 +168,7 @@ def test_a_failed_transaction_leaves_no_trace(world: World) -> None:
         TxnOp(),
     ]
     response = world.apply(MessageType.TXN, TxnRequest(ops=ops))
-    assert isinstance(response, Outcome)
+    assert isinstance(response, TxnOutcome)
     assert [(error.op_index, error.what) for error in response.errors or ()] == [
         (2, 'key "b" exists'),
         (3, "no operation specified"),
@@ -183,7 +183,7 @@ def test_a_transaction_answers_without_values(world: World) -> None:
         TxnOp(kv=TxnKVOp("get", DirEntry.of("b"))),
     ]
     response = world.apply(MessageType.TXN, TxnRequest(ops=ops))
-    assert isinstance(response, Outcome)
+    assert isinstance(response, TxnOutcome)
     assert [one.kv.value for one in response.results if isinstance(one, TxnResult) and one.kv] == [
         b"",
         b"2",
@@ -198,9 +198,9 @@ def test_a_tree_in_a_transaction_is_what_the_operation_saw(world: World) -> None
         TxnOp(kv=TxnKVOp("delete", DirEntry.of("a/1"))),
     ]
     response = world.apply(MessageType.TXN, TxnRequest(ops=ops))
-    assert isinstance(response, Outcome)
+    assert isinstance(response, TxnOutcome)
     tree = response.results[1]
-    assert isinstance(tree, Tree)
+    assert isinstance(tree, TreeResult)
     world.apply(MessageType.KVS, KVSRequest(op="set", dir_ent=DirEntry.of("a/3", b"3")))
     assert list(tree.rows) == ["a/1"]
 

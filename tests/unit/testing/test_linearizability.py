@@ -10,28 +10,28 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from proconsul.testing.linearizability import (
-    Kind,
+    HistoryOutcome,
     Operation,
-    Outcome,
+    OperationKind,
     assert_linearizable,
     check,
 )
 
 
 def _write(value: Hashable, called: float, returned: float | None) -> Operation:
-    return Operation("w", "k", Kind.WRITE, value, None, called, returned)
+    return Operation("w", "k", OperationKind.WRITE, value, None, called, returned)
 
 
 def _read(value: Hashable, called: float, returned: float | None) -> Operation:
-    return Operation("r", "k", Kind.READ, None, value, called, returned)
+    return Operation("r", "k", OperationKind.READ, None, value, called, returned)
 
 
 def _cas(old: Hashable, new: Hashable, ok: bool, called: float, end: float | None) -> Operation:
-    return Operation("c", "k", Kind.CAS, (old, new), ok, called, end)
+    return Operation("c", "k", OperationKind.CAS, (old, new), ok, called, end)
 
 
 def _delete(called: float, returned: float | None) -> Operation:
-    return Operation("d", "k", Kind.DELETE, None, None, called, returned)
+    return Operation("d", "k", OperationKind.DELETE, None, None, called, returned)
 
 
 GOOD = {
@@ -77,7 +77,7 @@ def test_good_histories(name: str) -> None:
 
 @pytest.mark.parametrize("name", BAD)
 def test_bad_histories(name: str) -> None:
-    assert check(BAD[name]).outcome is Outcome.VIOLATED
+    assert check(BAD[name]).outcome is HistoryOutcome.VIOLATED
     with pytest.raises(AssertionError, match="key 'k' is not linearizable"):
         assert_linearizable(BAD[name])
 
@@ -93,7 +93,7 @@ def test_the_window_holds_what_matters_alone() -> None:
 
 
 def test_keys_are_registers_of_their_own() -> None:
-    other = Operation("w", "other", Kind.WRITE, 1, None, 0, 1)
+    other = Operation("w", "other", OperationKind.WRITE, 1, None, 0, 1)
     assert_linearizable([other, _read(None, 2, 3)])
 
 
@@ -101,7 +101,7 @@ def test_the_search_is_bounded() -> None:
     writes = [_write(i, 0, 100) for i in range(30)]
     reads = [_read(i, 1, 99) for i in range(30)]
     verdict = check([*writes, *reads, _read(-1, 101, 102)], steps_max=1000)
-    assert verdict.outcome is Outcome.UNDECIDED
+    assert verdict.outcome is HistoryOutcome.UNDECIDED
 
 
 def test_a_long_history_with_many_unknown_writes_is_quick() -> None:
@@ -111,7 +111,7 @@ def test_a_long_history_with_many_unknown_writes_is_quick() -> None:
         if i % 10:
             history.append(_read(i, 2 * i + 1.6, 2 * i + 1.7))
     verdict = check(history)
-    assert verdict.outcome is Outcome.LINEARIZABLE
+    assert verdict.outcome is HistoryOutcome.LINEARIZABLE
     assert verdict.steps < 20_000
 
 
@@ -122,14 +122,14 @@ VALUES = st.sampled_from([None, 1, 2])
 def _operation(draw: st.DrawFn) -> Operation:
     called = draw(st.integers(0, 8))
     returned = draw(st.none() | st.integers(0, 5).map(lambda length: called + length))
-    match draw(st.sampled_from(list(Kind))):
-        case Kind.WRITE:
+    match draw(st.sampled_from(list(OperationKind))):
+        case OperationKind.WRITE:
             return _write(draw(st.sampled_from([1, 2])), called, returned)
-        case Kind.READ:
+        case OperationKind.READ:
             return _read(draw(VALUES), called, returned)
-        case Kind.DELETE:
+        case OperationKind.DELETE:
             return _delete(called, returned)
-        case Kind.CAS:
+        case OperationKind.CAS:
             return _cas(draw(VALUES), draw(st.sampled_from([1, 2])), draw(st.booleans()),
                         called, returned)  # fmt: skip
 
@@ -139,14 +139,14 @@ def _runs(order: tuple[Operation, ...]) -> bool:
     for op in order:
         known = op.returned is not None
         match op.kind:
-            case Kind.READ:
+            case OperationKind.READ:
                 if known and op.result != value:
                     return False
-            case Kind.WRITE:
+            case OperationKind.WRITE:
                 value = op.argument
-            case Kind.DELETE:
+            case OperationKind.DELETE:
                 value = None
-            case Kind.CAS:
+            case OperationKind.CAS:
                 assert isinstance(op.argument, tuple)
                 ok = op.argument[0] == value
                 if known and ok is not op.result:
@@ -175,6 +175,6 @@ def _brute_force(ops: list[Operation]) -> bool:
 @given(st.lists(_operation(), max_size=5))
 def test_agrees_with_brute_force(ops: list[Operation]) -> None:
     verdict = check(ops)
-    assert (verdict.outcome is Outcome.LINEARIZABLE) is _brute_force(ops)
-    if verdict.outcome is Outcome.VIOLATED:
+    assert (verdict.outcome is HistoryOutcome.LINEARIZABLE) is _brute_force(ops)
+    if verdict.outcome is HistoryOutcome.VIOLATED:
         assert not _brute_force(list(verdict.window))

@@ -5,16 +5,23 @@ from __future__ import annotations
 import pytest
 
 from proconsul.util.errors import WireError
-from proconsul.wire.memberlist import COSTS, Cost, Kind
+from proconsul.wire.memberlist import COSTS, MessageCost, MessageKind
 from proconsul.wire.memberlist_packet import make_compound, unwrap_packet
 from proconsul.wire.memberlist_stream import StreamReader, encode_user_stream
 
 
 def test_only_wrappers_have_no_cost_class() -> None:
-    assert set(Kind) - set(COSTS) == {Kind.COMPOUND, Kind.COMPRESS, Kind.ENCRYPT, Kind.HAS_CRC}
+    assert set(MessageKind) - set(COSTS) == {
+        MessageKind.COMPOUND,
+        MessageKind.COMPRESS,
+        MessageKind.ENCRYPT,
+        MessageKind.HAS_CRC,
+    }
 
 
-@pytest.mark.parametrize("kind", [kind for kind, cost in COSTS.items() if cost is Cost.POINT])
+@pytest.mark.parametrize(
+    "kind", [kind for kind, cost in COSTS.items() if cost is MessageCost.POINT]
+)
 def test_a_message_about_one_member_has_4_kib_at_most(kind: int) -> None:
     largest = bytes((kind,)) + bytes(4096)
     assert unwrap_packet(largest) == [(kind, bytes(4096))]

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from proconsul.wire.hcl import DEPTH_MAX, TEXT_CHARS_MAX, HclError, Items, Literal, Node, parse
+from proconsul.wire.hcl import DEPTH_MAX, TEXT_CHARS_MAX, HclError, HclNode, Items, Literal, parse
 
 
-def _plain(node: Node) -> Any:
+def _plain(node: HclNode) -> Any:
     if isinstance(node, Literal):
         return node.token.value
     if isinstance(node, Items):

@@ -10,8 +10,8 @@ import pytest
 from proconsul.util.errors import WireError
 from proconsul.wire.netrpc import (
     PART_BYTES,
-    Request,
-    Response,
+    RpcRequest,
+    RpcResponse,
     encode_request,
     encode_response,
     request_decoder,
@@ -21,12 +21,12 @@ from proconsul.wire.netrpc import (
 GOLDEN_RESPONSES = {
     "leader": (
         b"\x83\xa5Error\xa0\xa3Seq\x01\xadServiceMethod\xadStatus.Leader\xaf127.0.0.1:21930",
-        Response("Status.Leader", 1, "", [b"\xaf127.0.0.1:21930"]),
+        RpcResponse("Status.Leader", 1, "", [b"\xaf127.0.0.1:21930"]),
     ),
     "error": (
         b"\x83\xa5Error\xbfrpc: can't find service Foo.Bar"
         b"\xa3Seq\xcc\xc8\xadServiceMethod\xa7Foo.Bar\x80",
-        Response("Foo.Bar", 200, "rpc: can't find service Foo.Bar", [b"\x80"]),
+        RpcResponse("Foo.Bar", 200, "rpc: can't find service Foo.Bar", [b"\x80"]),
     ),
 }
 
@@ -49,7 +49,7 @@ def test_request_bytes() -> None:
 
 def test_pipelined_requests_in_any_chunks() -> None:
     requests = [
-        Request(f"KVS.Get{i}", i, [b"\xdb" + (i * 1000).to_bytes(4, "big") + b"x" * (i * 1000)])
+        RpcRequest(f"KVS.Get{i}", i, [b"\xdb" + (i * 1000).to_bytes(4, "big") + b"x" * (i * 1000)])
         for i in range(5)
     ]
     data = b"".join(encode_request(each.method, each.seq, *each.parts) for each in requests)
@@ -82,7 +82,7 @@ def test_errors_keep_their_text() -> None:
     decoder = response_decoder()
     text = "ACL not found ü" + "x" * 70000
     decoder.feed(encode_response("KVS.Get", 1 << 63, b"", text))
-    assert decoder.next() == Response("KVS.Get", 1 << 63, text, [b"\x80"])
+    assert decoder.next() == RpcResponse("KVS.Get", 1 << 63, text, [b"\x80"])
 
 
 @pytest.mark.parametrize(

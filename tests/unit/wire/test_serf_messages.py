@@ -16,7 +16,7 @@ from proconsul.wire import serf_decode as decode
 from proconsul.wire.serf_state import decode_state, encode_state
 
 
-def _decode_state(data: bytes) -> wire.PushPull:
+def _decode_state(data: bytes) -> wire.SerfPushPull:
     return run_to_completion(decode_state(data))
 
 
@@ -101,7 +101,7 @@ def test_golden_coordinate():
 def test_a_state_with_many_names_is_decoded_in_steps():
     names = [f"n{number}" for number in range(50_000)]
     moments = [wire.RecentEvents(at, (("e", b""),) * 500) for at in range(50)]
-    state = wire.PushPull(1, dict.fromkeys(names, 1), names, 1, moments, 1)
+    state = wire.SerfPushPull(1, dict.fromkeys(names, 1), names, 1, moments, 1)
     steps, count = decode_state(encode_state(state)), 0
     while (found := next(steps, state)) is None:
         count += 1
@@ -111,7 +111,7 @@ def test_a_state_with_many_names_is_decoded_in_steps():
 
 def test_golden_push_pull_with_its_mostly_nil_event_buffer():
     state = _decode_state(GOLDEN["push-pull"])
-    assert state == wire.PushPull(
+    assert state == wire.SerfPushPull(
         ltime=2,
         status_ltimes={"theirs": 0, "ours": 1},
         left_members=[],

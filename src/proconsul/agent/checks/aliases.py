@@ -11,7 +11,7 @@ from contextlib import suppress
 
 import msgspec
 
-from proconsul.agent.cache import Rights
+from proconsul.agent.cache import ResolveAuthorizer
 from proconsul.agent.checks.probes import CheckSpec
 from proconsul.agent.checks.runner import Update
 from proconsul.agent.local_state import LocalState
@@ -55,7 +55,7 @@ class AliasChecks:
         caller: RpcCaller,
         tokens: AgentTokens,
         update: Update,
-        authorizer_for: Rights,
+        authorizer_for: ResolveAuthorizer,
     ) -> None:
         self._datacenter, self._state, self._caller = datacenter, state, caller
         self._tokens, self._update, self._authorizer_for = tokens, update, authorizer_for

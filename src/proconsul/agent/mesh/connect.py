@@ -85,7 +85,7 @@ class AgentConnect:
             client = spiffe.parse(client_uri)
         except spiffe.SpiffeError:
             raise AuthorizeRequestError("ClientCertURI not a valid Connect identifier") from None
-        if not isinstance(client, spiffe.ServiceId):
+        if not isinstance(client, spiffe.SpiffeServiceId):
             raise AuthorizeRequestError("ClientCertURI not a valid Service identifier")
         if not (await self._authorizer(token)).service_write(target):
             raise PermissionDeniedError

@@ -19,7 +19,7 @@ WAITING_MAX = 32
 """Further queries are dropped, since every member of the pool can send them."""
 
 
-class Holdings:
+class CertificateReporter:
     """The certificates of one agent."""
 
     def __init__(

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv6Address
 
 from proconsul.domain.errors import DomainError
-from proconsul.domain.spiffe import DEFAULT_NAMESPACE, AgentId, ServiceId
+from proconsul.domain.spiffe import DEFAULT_NAMESPACE, AgentId, SpiffeServiceId
 
 LOCAL_NAMES = ("localhost",)
 LOCAL_ADDRESSES = (IPv4Address("127.0.0.1"), IPv6Address("::1"))
@@ -26,10 +26,10 @@ class LeafRequest:
     addresses: tuple[IPv4Address | IPv6Address, ...] = ()
     token: str = field(default="", repr=False)
 
-    def identity(self, trust_domain: str) -> ServiceId | AgentId:
+    def identity(self, trust_domain: str) -> SpiffeServiceId | AgentId:
         """The name in the certificate. Raises `DomainError` if neither a service nor an agent is set."""
         if self.service:
-            return ServiceId(trust_domain, DEFAULT_NAMESPACE, self.datacenter, self.service)
+            return SpiffeServiceId(trust_domain, DEFAULT_NAMESPACE, self.datacenter, self.service)
         if self.agent:
             return AgentId(trust_domain, self.datacenter, self.agent)
         raise DomainError("URI must be either service or agent")

@@ -27,7 +27,7 @@ from proconsul.domain.intention import MATCH_DESTINATION
 from proconsul.domain.mesh_rules import gateway_mode_of, is_terminating, without_ignored_checks
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest, ServiceSpecificRequest
 from proconsul.domain.prepared_query import PreparedQueryExecuteRequest
-from proconsul.envoy.endpoints import Endpoint
+from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.mesh_gateway import LocalServer, RemoteDatacenter
 from proconsul.envoy.names import is_valid_sni
 from proconsul.envoy.rbac import ServiceAccess, access_of
@@ -48,8 +48,8 @@ class Instances(Struct, frozen=True):
 
     service: str
     datacenter: str
-    endpoints: tuple[Endpoint, ...] = ()
-    terminating: frozenset[Endpoint] = frozenset()
+    endpoints: tuple[ClusterEndpoint, ...] = ()
+    terminating: frozenset[ClusterEndpoint] = frozenset()
     """The `endpoints` that are terminating gateways."""
 
     @property
@@ -229,7 +229,7 @@ def _instances(
     return Instances(service, datacenter, endpoints, terminating)
 
 
-async def mesh_gateways(query: ProxyQuery, datacenter: str) -> tuple[Endpoint, ...]:
+async def mesh_gateways(query: ProxyQuery, datacenter: str) -> tuple[ClusterEndpoint, ...]:
     """Returns the mesh gateways of a datacenter, from its own catalog."""
     request = ServiceDumpRequest(
         datacenter=datacenter, service_kind=catalog.MESH_GATEWAY, use_service_kind=True

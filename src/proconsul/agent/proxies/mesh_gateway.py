@@ -17,7 +17,7 @@ from proconsul.domain.config_entries.kinds import ServiceResolverSubset
 from proconsul.domain.discovery_chain.graph import NO_RESOLVER
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.filters.filter import FilterError
-from proconsul.envoy.endpoints import Endpoint
+from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.mesh_gateway import (
     SERVICE_CONNECT_TIMEOUT_S,
     LocalService,
@@ -98,7 +98,9 @@ def _groups_by_service(inputs: ProxyInputs) -> dict[str, list[Group]]:
     return found
 
 
-def _subset(groups: Sequence[Group], subset: ServiceResolverSubset) -> Steps[tuple[Endpoint, ...]]:
+def _subset(
+    groups: Sequence[Group], subset: ServiceResolverSubset
+) -> Steps[tuple[ClusterEndpoint, ...]]:
     try:
         wanted = compile_filter(subset.filter, CheckServiceNode)
         rows = yield from wanted.select([row for group in groups for row in group.rows])

@@ -15,7 +15,7 @@ from msgspec import Struct
 from proconsul.agent.proxies.queries import ProxyQuery
 from proconsul.domain import catalog
 from proconsul.domain.options import ServiceDumpRequest
-from proconsul.envoy.endpoints import Endpoint
+from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.registrations import endpoints_of
 from proconsul.rpc import methods
 from proconsul.runtime.scheduler import run_steps
@@ -34,7 +34,7 @@ class Group(Struct, frozen=True):
 
     target: str
     rows: list[catalog.CheckServiceNode]
-    endpoints: tuple[Endpoint, ...]
+    endpoints: tuple[ClusterEndpoint, ...]
 
 
 class Registered(Struct, frozen=True):

@@ -8,7 +8,7 @@ from proconsul.agent.proxies.inputs import ProxyInputs
 from proconsul.agent.proxies.overrides import PREPARED_QUERY
 from proconsul.agent.proxies.upstreams import Upstreams
 from proconsul.domain.catalog import NodeService, Upstream
-from proconsul.envoy.endpoints import Endpoint
+from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.registrations import ANY_ADDRESS
 from proconsul.envoy.settings import Settings
@@ -47,7 +47,9 @@ def sidecar_snapshot(
         trust=trust,
         leaf=leaf,
         public=Bind(PUBLIC_LISTENER, host, settings.number("bind_port") or sidecar.port),
-        application=Endpoint(proxy.local_service_address or LOOPBACK, proxy.local_service_port),
+        application=ClusterEndpoint(
+            proxy.local_service_address or LOOPBACK, proxy.local_service_port
+        ),
         protocol=protocol,
         access=access,
         config=proxy.config,

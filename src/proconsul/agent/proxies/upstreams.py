@@ -14,8 +14,8 @@ from proconsul.domain.discovery_chain import types as chains
 from proconsul.domain.discovery_chain.compile import CONNECT_TIMEOUT_NS, customization_hash
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
 from proconsul.domain.mesh_rules import first_gateways, gateway_mode_entries
-from proconsul.domain.spiffe import DEFAULT_NAMESPACE, ServiceId
-from proconsul.envoy.endpoints import Endpoint
+from proconsul.domain.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
+from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.names import service_sni
 from proconsul.envoy.upstreams import ResolvedUpstream, UpstreamTarget
 
@@ -138,7 +138,7 @@ class Upstreams:
             gateways = tuple(replace(gateway, healthy=False) for gateway in gateways)
         return UpstreamTarget(datacenter, target.sni, identity, gateways, is_routed_by_sni=True)
 
-    def _gateways(self, datacenter: str) -> tuple[Endpoint, ...] | None:
+    def _gateways(self, datacenter: str) -> tuple[ClusterEndpoint, ...] | None:
         if datacenter != self._datacenter:
             remote = (self._inputs.get(fetch.remote_datacenters) or {}).get(datacenter)
             if remote is not None:
@@ -148,4 +148,4 @@ class Upstreams:
 
 @lru_cache(maxsize=1024)  # every snapshot needs it for every target
 def _identity(trust_domain: str, datacenter: str, service: str) -> str:
-    return ServiceId(trust_domain, DEFAULT_NAMESPACE, datacenter, service).uri
+    return SpiffeServiceId(trust_domain, DEFAULT_NAMESPACE, datacenter, service).uri

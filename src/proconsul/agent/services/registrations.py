@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
-from proconsul.agent.cache import Rights
+from proconsul.agent.cache import ResolveAuthorizer
 from proconsul.agent.capacity import check_claim
 from proconsul.agent.checks.aliases import AliasChecks
 from proconsul.agent.checks.exposed import ExposedChecks
@@ -63,7 +63,7 @@ class Registrations:
         scope: TaskScope,
         rng: Rng,
         clock: Clock,
-        rights: Rights,
+        rights: ResolveAuthorizer,
     ) -> None:
         """Checks run in `scope`. `rights` decides which services alias checks may follow."""
         self._settings, self._state, self._clock = settings, state, clock

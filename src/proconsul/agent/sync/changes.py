@@ -16,7 +16,7 @@ from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.anti_entropy")
 
-Send: TypeAlias = Callable[[], Awaitable[None]]
+SendChange: TypeAlias = Callable[[], Awaitable[None]]
 """Sends one change to the servers."""
 
 IN_FLIGHT_MAX = 8
@@ -41,7 +41,7 @@ async def send_changes(state: LocalState, writer: CatalogWriter) -> None:
         raise refusals[0]
 
 
-def _services(state: LocalState, writer: CatalogWriter) -> Iterator[Send]:
+def _services(state: LocalState, writer: CatalogWriter) -> Iterator[SendChange]:
     """Each entry is looked up only just before it is sent: it may be replaced while others are sent."""
     services = state.service_entries()
     for service_id in list(services):
@@ -50,7 +50,7 @@ def _services(state: LocalState, writer: CatalogWriter) -> Iterator[Send]:
             yield partial(writer.remove_service if entry.deleted else writer.send_service, entry)
 
 
-def _checks(state: LocalState, writer: CatalogWriter) -> Iterator[Send]:
+def _checks(state: LocalState, writer: CatalogWriter) -> Iterator[SendChange]:
     """Looked up one by one, like services."""
     checks = state.check_entries()
     for check_id in list(checks):
@@ -59,7 +59,7 @@ def _checks(state: LocalState, writer: CatalogWriter) -> Iterator[Send]:
             yield partial(writer.remove_check if entry.deleted else writer.send_check, entry)
 
 
-async def _send_together(changes: Iterator[Send], refusals: list[ProconsulError]) -> None:
+async def _send_together(changes: Iterator[SendChange], refusals: list[ProconsulError]) -> None:
     """Send up to `IN_FLIGHT_MAX` changes at the same time.
 
     After an error that is not a refusal no further change is begun, and the error is raised.
@@ -85,7 +85,7 @@ async def _send_together(changes: Iterator[Send], refusals: list[ProconsulError]
         raise failures[0]
 
 
-async def _attempt(send: Send, refusals: list[ProconsulError]) -> None:
+async def _attempt(send: SendChange, refusals: list[ProconsulError]) -> None:
     """Send one change. If the servers refuse it, that is logged and added to `refusals`."""
     try:
         await send()

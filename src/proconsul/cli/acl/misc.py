@@ -101,7 +101,7 @@ _METHOD_FIELDS = (
 )  # fmt: skip
 
 
-def _pretty_method(row: s.Row, *, meta: bool) -> str:
+def _pretty_method(row: s.AclRow, *, meta: bool) -> str:
     text = f"Name:          {row['Name']}\nType:          {row['Type']}\n"
     if row.get("DisplayName"):
         text += f"DisplayName:   {row['DisplayName']}\n"
@@ -114,7 +114,7 @@ def _pretty_method(row: s.Row, *, meta: bool) -> str:
     return f"{text}Config:\n{json.dumps(row.get('Config'), indent=2, sort_keys=True)}"
 
 
-def _pretty_method_stub(row: s.Row, *, meta: bool) -> str:
+def _pretty_method_stub(row: s.AclRow, *, meta: bool) -> str:
     text = f"{row['Name']}:\n   Type:         {row['Type']}\n"
     if row.get("DisplayName"):
         text += f"   DisplayName:  {row['DisplayName']}\n"
@@ -148,7 +148,7 @@ def _method(parsed: Parsed) -> int:
 # --- binding rules
 
 
-def _rule_lines(row: s.Row, indent: str, *, meta: bool) -> str:
+def _rule_lines(row: s.AclRow, indent: str, *, meta: bool) -> str:
     text = "".join(
         f"{indent}{field}:".ljust(14 + len(indent)) + f"{row[field]}\n"
         for field in ("AuthMethod", "Description", "BindType", "BindName", "Selector")

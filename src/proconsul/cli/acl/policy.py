@@ -24,13 +24,13 @@ _LIST, _PATH = "/v1/acl/policies", "/v1/acl/policy"
 _EITHER = "Must specify either the -id or -name parameters"
 
 
-def _pretty(row: s.Row, *, meta: bool, indent: str = "") -> str:
+def _pretty(row: s.AclRow, *, meta: bool, indent: str = "") -> str:
     text = s.named_lines(row, indent)
     text += f"{indent}Datacenters:  {', '.join(row.get('Datacenters') or ())}\n"
     return text + (s.meta_lines(row, 14, indent) if meta else "")
 
 
-def _show(parsed: Parsed, row: s.Row) -> int:
+def _show(parsed: Parsed, row: s.AclRow) -> int:
     with suppress(RulesError):  # the servers have accepted the rules, and may run another version
         if warning := parse_rules(row["Rules"]).warning:
             err(f"Warning: {warning}")

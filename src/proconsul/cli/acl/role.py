@@ -18,13 +18,13 @@ _FIELDS = (
 _LIST, _PATH = "/v1/acl/roles", "/v1/acl/role"
 
 
-def _pretty(row: s.Row, *, meta: bool, indent: str = "") -> str:
+def _pretty(row: s.AclRow, *, meta: bool, indent: str = "") -> str:
     text = s.named_lines(row, indent) + (s.meta_lines(row, 14, indent) if meta else "")
     links = s.link_lines("Policies", row.get("Policies"), indent)
     return text + links + s.identity_lines(row, indent)
 
 
-def _show(parsed: Parsed, row: s.Row) -> int:
+def _show(parsed: Parsed, row: s.AclRow) -> int:
     return s.show(parsed, s.in_order(row, _FIELDS), _pretty(row, meta=parsed["meta"]))
 
 

@@ -15,7 +15,7 @@ from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, strings_flag
 from proconsul.util.goquote import go_quote
 
-Row = dict[str, Any]
+AclRow = dict[str, Any]
 
 API_FLAGS = (*CLIENT_FLAGS, *SERVER_FLAGS)
 ROW_FLAGS = (*API_FLAGS, *NAMESPACE_FLAGS)
@@ -141,7 +141,7 @@ def id_by_name(client: Client, path: str, name: str, noun: str) -> str:
     raise CommandError(f"No such {noun} with name {name}")
 
 
-def links(client: Client, parsed: Parsed, kind: str) -> list[Row]:
+def links(client: Client, parsed: Parsed, kind: str) -> list[AclRow]:
     """Returns the links that the flags give by name or by part of an id. Raises CommandError."""
     find = policy_id if kind == "policy" else role_id
     by_id = [
@@ -151,7 +151,7 @@ def links(client: Client, parsed: Parsed, kind: str) -> list[Row]:
     return [*({"Name": name} for name in parsed[f"{kind}-name"]), *by_id]
 
 
-def merged_links(have: Sequence[Row] | None, more: Sequence[Row]) -> list[Row]:
+def merged_links(have: Sequence[AclRow] | None, more: Sequence[AclRow]) -> list[AclRow]:
     """Returns the links of `have`, and those of `more` that it lacks."""
     rows = list(have or ())
     for link in more:
@@ -161,9 +161,9 @@ def merged_links(have: Sequence[Row] | None, more: Sequence[Row]) -> list[Row]:
     return rows
 
 
-def service_identities(parsed: Parsed) -> list[Row]:
+def service_identities(parsed: Parsed) -> list[AclRow]:
     """Returns the service identities that the flags give. Raises CommandError."""
-    found: list[Row] = []
+    found: list[AclRow] = []
     for text in parsed["service-identity"]:
         name, colon, where = text.partition(":")
         if ":" in where:
@@ -172,9 +172,9 @@ def service_identities(parsed: Parsed) -> list[Row]:
     return found
 
 
-def node_identities(parsed: Parsed) -> list[Row]:
+def node_identities(parsed: Parsed) -> list[AclRow]:
     """Returns the node identities that the flags give. Raises CommandError."""
-    found: list[Row] = []
+    found: list[AclRow] = []
     for text in parsed["node-identity"]:
         name, colon, where = text.partition(":")
         if not colon or ":" in where:
@@ -183,13 +183,13 @@ def node_identities(parsed: Parsed) -> list[Row]:
     return found
 
 
-def merged_services(have: Sequence[Row] | None, more: Sequence[Row]) -> list[Row]:
+def merged_services(have: Sequence[AclRow] | None, more: Sequence[AclRow]) -> list[AclRow]:
     """Returns all service identities. Those of `more` replace others with the same name."""
     rows = {row["ServiceName"]: row for row in (*(have or ()), *more)}
     return list(rows.values())
 
 
-def merged_nodes(have: Sequence[Row] | None, more: Sequence[Row]) -> list[Row]:
+def merged_nodes(have: Sequence[AclRow] | None, more: Sequence[AclRow]) -> list[AclRow]:
     rows = {(row["NodeName"], row["Datacenter"]): row for row in (*(have or ()), *more)}
     return list(rows.values())
 
@@ -229,9 +229,9 @@ def as_json(value: Any) -> str:
     return text
 
 
-def in_order(row: Row, fields: Sequence[str]) -> Row:
+def in_order(row: AclRow, fields: Sequence[str]) -> AclRow:
     """Returns the fields of a row in Go's order. Fields marked with `!` are added if they are missing."""
-    ordered: Row = {}
+    ordered: AclRow = {}
     for field in fields:
         name = field.removesuffix("!")
         if field.endswith("!") or name in row:
@@ -239,7 +239,7 @@ def in_order(row: Row, fields: Sequence[str]) -> Row:
     return ordered
 
 
-def named_lines(row: Row, indent: str) -> str:
+def named_lines(row: AclRow, indent: str) -> str:
     """Returns the first lines of a policy or role. In lists, which are indented, the name is the title."""
     if indent:
         text = f"{row['Name']}:\n{indent}ID:           {row['ID']}\n"
@@ -250,7 +250,7 @@ def named_lines(row: Row, indent: str) -> str:
     return f"{text}{indent}Description:  {row['Description']}\n"
 
 
-def meta_lines(row: Row, width: int, indent: str = "", *, digest: bool = True) -> str:
+def meta_lines(row: AclRow, width: int, indent: str = "", *, digest: bool = True) -> str:
     """Returns the lines of hash and indexes. Their names fill `width` characters."""
     lines = ""
     if digest:
@@ -260,7 +260,7 @@ def meta_lines(row: Row, width: int, indent: str = "", *, digest: bool = True) -
     return lines + indent + "Modify Index:".ljust(width) + f"{row['ModifyIndex']}\n"
 
 
-def link_lines(title: str, rows: Sequence[Row] | None, indent: str = "") -> str:
+def link_lines(title: str, rows: Sequence[AclRow] | None, indent: str = "") -> str:
     if not rows:
         return ""
     return f"{indent}{title}:\n" + "".join(
@@ -268,7 +268,7 @@ def link_lines(title: str, rows: Sequence[Row] | None, indent: str = "") -> str:
     )
 
 
-def identity_lines(row: Row, indent: str = "") -> str:
+def identity_lines(row: AclRow, indent: str = "") -> str:
     """Returns the lines of service and node identities."""
     text = service_lines("Service Identities", row, indent)
     nodes = row.get("NodeIdentities")
@@ -280,7 +280,7 @@ def identity_lines(row: Row, indent: str = "") -> str:
     return text
 
 
-def service_lines(title: str, row: Row, indent: str = "") -> str:
+def service_lines(title: str, row: AclRow, indent: str = "") -> str:
     rows = row.get("ServiceIdentities")
     if not rows:
         return ""

@@ -29,7 +29,7 @@ _LINKS = (
 )  # fmt: skip
 
 
-def _head(row: s.Row, *, secret: bool) -> str:
+def _head(row: s.AclRow, *, secret: bool) -> str:
     text = f"AccessorID:       {row['AccessorID']}\n"
     if secret:
         text += f"SecretID:         {row['SecretID']}\n"
@@ -45,7 +45,7 @@ def _head(row: s.Row, *, secret: bool) -> str:
     return text
 
 
-def pretty(row: s.Row, *, meta: bool) -> str:
+def pretty(row: s.AclRow, *, meta: bool) -> str:
     text = _head(row, secret=True)
     if meta:
         text += s.meta_lines(row, 18)
@@ -57,7 +57,7 @@ def pretty(row: s.Row, *, meta: bool) -> str:
     return text
 
 
-def _pretty_stub(row: s.Row, *, meta: bool) -> str:
+def _pretty_stub(row: s.AclRow, *, meta: bool) -> str:
     text = _head(row, secret=False) + f"Legacy:           {str(row['Legacy']).lower()}\n"
     if meta:
         text += s.meta_lines(row, 18)
@@ -70,7 +70,7 @@ def _pretty_stub(row: s.Row, *, meta: bool) -> str:
     return text
 
 
-def _show(parsed: Parsed, row: s.Row, *, meta: bool) -> int:
+def _show(parsed: Parsed, row: s.AclRow, *, meta: bool) -> int:
     return s.show(parsed, s.in_order(row, _FIELDS), pretty(row, meta=meta))
 
 
@@ -81,7 +81,7 @@ def _create(parsed: Parsed) -> int:
             " -role-id, -service-identity, or -node-identity at least once"
         )
     client = connect(parsed)
-    token: s.Row = {"Description": parsed["description"], "Local": parsed["local"]}
+    token: s.AclRow = {"Description": parsed["description"], "Local": parsed["local"]}
     for field, flag in (("AccessorID", "accessor"), ("SecretID", "secret")):
         if parsed[flag]:
             token[field] = parsed[flag]

@@ -64,12 +64,15 @@ def _context(side: int) -> ssl.SSLContext:
     return context
 
 
-def service_of(peer: PeerInfo) -> spiffe.ServiceId:
+def service_of(peer: PeerInfo) -> spiffe.SpiffeServiceId:
     """Returns the service that a verified certificate names. Raises `StreamError`, also for an agent's."""
     try:
         identity = spiffe.parse(peer.uris[0]) if len(peer.uris) == 1 else None
     except spiffe.SpiffeError:
         identity = None
-    if not isinstance(identity, spiffe.ServiceId) or identity.namespace != spiffe.DEFAULT_NAMESPACE:
+    if (
+        not isinstance(identity, spiffe.SpiffeServiceId)
+        or identity.namespace != spiffe.DEFAULT_NAMESPACE
+    ):
         raise StreamError(f"the certificate is not that of a service: {', '.join(peer.uris)}")
     return identity

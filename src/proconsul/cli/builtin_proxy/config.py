@@ -25,7 +25,7 @@ class Public:
 
 
 @dataclass(frozen=True, slots=True)
-class Upstream:
+class UpstreamListener:
     """A local listener that leads to a service, or to the result of a prepared query."""
 
     bind: Address
@@ -41,7 +41,7 @@ class ProxyConfig:
 
     service: str
     public: Public | None
-    upstreams: tuple[Upstream, ...]
+    upstreams: tuple[UpstreamListener, ...]
     proxy_id: str = ""
     """The registration whose changes the proxy follows. It is empty if flags configure the proxy."""
     telemetry: Settings = field(default_factory=lambda: Settings(None))
@@ -63,8 +63,8 @@ def from_registration(service: Mapping[str, Any]) -> ProxyConfig:
     return ProxyConfig(name, public, upstreams, service["ID"], settings.block("telemetry"))
 
 
-def _upstream(fields: Mapping[str, Any]) -> Upstream:
-    return Upstream(
+def _upstream(fields: Mapping[str, Any]) -> UpstreamListener:
+    return UpstreamListener(
         (fields.get("LocalBindAddress") or LOOPBACK, fields["LocalBindPort"]),
         fields["DestinationName"],
         fields.get("DestinationType") or SERVICE,
@@ -81,7 +81,7 @@ def parse_address(text: str) -> Address:
     return host.strip("[]"), int(port)
 
 
-def parse_upstream(text: str) -> Upstream:
+def parse_upstream(text: str) -> UpstreamListener:
     """Parses `name[.service|.query]:[host:]port`. Raises ValueError."""
     target, colon, address = text.partition(":")
     name, _, kind = target.partition(".")
@@ -90,4 +90,6 @@ def parse_upstream(text: str) -> Upstream:
     if kind not in ("", "service", "query"):
         raise ValueError(f"Upstream type must be blank, 'service', or 'query'. Got: \"{kind}\"")
     host, port = parse_address(address)
-    return Upstream((host or LOOPBACK, port), name, PREPARED_QUERY if kind == "query" else SERVICE)
+    return UpstreamListener(
+        (host or LOOPBACK, port), name, PREPARED_QUERY if kind == "query" else SERVICE
+    )

@@ -19,9 +19,9 @@ from msgspec import convert
 from proconsul.cli.builtin_proxy.agent_api import AgentApi
 from proconsul.cli.builtin_proxy.certificates import Certificates, service_of
 from proconsul.cli.builtin_proxy.config import Public
-from proconsul.cli.builtin_proxy.relay import NO_UNACKED_LIMIT, Relay
+from proconsul.cli.builtin_proxy.relay import NO_UNACKED_LIMIT, TcpRelay
 from proconsul.domain.intention import WILDCARD, Intention, decides
-from proconsul.domain.spiffe import DEFAULT_NAMESPACE, ServiceId
+from proconsul.domain.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
 from proconsul.net import tcp
 from proconsul.net.stream import PushStream, StreamError
 from proconsul.net.tls import server_handshake
@@ -35,14 +35,14 @@ _BINARY_FIELDS = frozenset({"CreatedAt", "UpdatedAt", "Hash"})
 """These fields have another form in JSON than in the struct, and decide nothing."""
 
 
-class Inbound:
+class InboundListener:
     """The calls to one service. All are denied until `ready` is set."""
 
     def __init__(
         self, service: str, agent: AgentApi, certificates: Certificates, metrics: Metrics
     ) -> None:
         self._service, self._agent, self._certificates = service, agent, certificates
-        self._relay = Relay(metrics, "inbound", (("dst", service),))
+        self._relay = TcpRelay(metrics, "inbound", (("dst", service),))
         self._allowed = {WILDCARD: False}
         """By source. It always has the wildcard, which stands for all other sources."""
         self._sources: dict[asyncio.Task[Any], str] = {}
@@ -94,7 +94,7 @@ class Inbound:
 
     async def _default_allows(self) -> bool:
         """The token may not read the agent's default policy, so this asks about a made-up caller."""
-        caller = ServiceId("any.consul", DEFAULT_NAMESPACE, "any", str(uuid.uuid4()))
+        caller = SpiffeServiceId("any.consul", DEFAULT_NAMESPACE, "any", str(uuid.uuid4()))
         body = json.dumps({"Target": self._service, "ClientCertURI": caller.uri}).encode()
         answer = json.loads(
             await self._agent.call(lambda client: client.post("/v1/agent/connect/authorize", body))

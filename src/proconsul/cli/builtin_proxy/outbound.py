@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 
 from proconsul.cli.builtin_proxy.agent_api import AgentApi
 from proconsul.cli.builtin_proxy.certificates import Certificates, service_of
-from proconsul.cli.builtin_proxy.config import PREPARED_QUERY, Upstream
-from proconsul.cli.builtin_proxy.relay import NO_UNACKED_LIMIT, Relay
+from proconsul.cli.builtin_proxy.config import PREPARED_QUERY, UpstreamListener
+from proconsul.cli.builtin_proxy.relay import NO_UNACKED_LIMIT, TcpRelay
 from proconsul.cli.client import ApiError, Client
 from proconsul.envoy.names import is_valid_sni, service_sni
 from proconsul.net import tcp
@@ -40,14 +40,14 @@ class Outbound:
     def __init__(
         self,
         source: str,
-        config: Upstream,
+        config: UpstreamListener,
         agent: AgentApi,
         certificates: Certificates,
         metrics: Metrics,
     ) -> None:
         self._config, self._agent, self._certificates = config, agent, certificates
         labels = (("src", source), ("dst_type", config.kind), ("dst", config.name))
-        self._relay = Relay(metrics, "upstream", labels)
+        self._relay = TcpRelay(metrics, "upstream", labels)
         self._instances: list[_Instance] = []
 
     async def serve(self, caller: PushStream) -> None:

@@ -10,8 +10,8 @@ from typing import Any
 
 from proconsul.cli.builtin_proxy.agent_api import AgentApi
 from proconsul.cli.builtin_proxy.certificates import Certificates
-from proconsul.cli.builtin_proxy.config import ProxyConfig, Upstream, from_registration
-from proconsul.cli.builtin_proxy.inbound import Inbound
+from proconsul.cli.builtin_proxy.config import ProxyConfig, UpstreamListener, from_registration
+from proconsul.cli.builtin_proxy.inbound import InboundListener
 from proconsul.cli.builtin_proxy.outbound import Outbound
 from proconsul.cli.errors import CommandError
 from proconsul.net import tcp_server
@@ -33,10 +33,10 @@ class Proxy:
         self._first, self._datacenter = config, datacenter
         self._agent, self._metrics = agent, metrics
         self._certificates = Certificates()
-        self._inbound = Inbound(config.service, agent, self._certificates, metrics)
-        self._outbound: dict[Upstream, Outbound] = {}
+        self._inbound = InboundListener(config.service, agent, self._certificates, metrics)
+        self._outbound: dict[UpstreamListener, Outbound] = {}
         self._handlers: dict[Address, Callable[[PushStream], Awaitable[None]]] = {}
-        self._servers: dict[Address, tcp_server.Server] = {}
+        self._servers: dict[Address, tcp_server.TcpServer] = {}
 
     async def start(self, scope: TaskScope) -> None:
         """Listens as soon as certificates and intentions are known. Raises `CommandError`."""
@@ -81,7 +81,7 @@ class Proxy:
             await self._servers.pop(address).aclose()
         problems = []
         for address in sorted(self._handlers.keys() - self._servers.keys()):
-            server = tcp_server.Server(partial(self._serve, address), name="proxy")
+            server = tcp_server.TcpServer(partial(self._serve, address), name="proxy")
             try:
                 await server.start(*address)
             except (OSError, OverflowError) as error:
@@ -92,7 +92,7 @@ class Proxy:
         if problems:
             raise CommandError("; ".join(problems))
 
-    def _new_outbound(self, upstream: Upstream) -> Outbound:
+    def _new_outbound(self, upstream: UpstreamListener) -> Outbound:
         config = replace(upstream, datacenter=upstream.datacenter or self._datacenter)
         return Outbound(self._first.service, config, self._agent, self._certificates, self._metrics)
 

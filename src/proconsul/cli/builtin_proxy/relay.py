@@ -14,7 +14,7 @@ NO_UNACKED_LIMIT = 0.0
 """An application may stop reading for as long as it likes."""
 
 
-class Relay:
+class TcpRelay:
     """The connections of one listener."""
 
     def __init__(self, metrics: Metrics, prefix: str, labels: Labels) -> None:

@@ -24,7 +24,7 @@ from proconsul.cli.client import Client, settings_from
 from proconsul.cli.command import CLIENT_FLAGS, SERVER_FLAGS, Command, out
 from proconsul.cli.errors import CommandError, UsageError
 from proconsul.cli.proxy_lookup import SIDECAR_KIND, proxy_flags, registration, sidecar_id
-from proconsul.cli.startup_retry import WAIT_FLAG, Patience
+from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag
 from proconsul.telemetry import logs
 from proconsul.util.address import host_port
@@ -101,7 +101,7 @@ def _run(flags: Parsed) -> int:
 
 
 def _from_agent(flags: Parsed, client: Client) -> ProxyConfig:
-    patience = Patience(flags["wait"], permissions_may_come=True)
+    patience = StartupRetry(flags["wait"], permissions_may_come=True)
     proxy_id = flags["proxy-id"] or sidecar_id(client, patience, flags["sidecar-for"])
     service = registration(client, patience, proxy_id)
     if service["Kind"] != SIDECAR_KIND:

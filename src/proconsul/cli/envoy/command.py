@@ -24,7 +24,7 @@ from proconsul.cli.envoy.bootstrap import (
     with_quick_drain,
 )
 from proconsul.cli.envoy.gateway_addresses import (
-    ServiceAddress,
+    AddressFlag,
     bind_config,
     parse_address,
     parse_named_address,
@@ -39,7 +39,7 @@ from proconsul.cli.proxy_lookup import (
     registration,
     sidecar_id,
 )
-from proconsul.cli.startup_retry import WAIT_FLAG, Patience
+from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
 from proconsul.config.goflags import Flag, Parsed, bool_flag, int_flag, string_flag
 from proconsul.envoy.settings import Settings
 from proconsul.util.address import host_port
@@ -79,7 +79,7 @@ HELP = """Usage: proconsul connect envoy [options] [-- envoy options]
 
 def command() -> Command:
     """Returns the command. Some defaults of its flags are in the environment."""
-    address = ServiceAddress()
+    address = AddressFlag()
     env = os.environ.get
     flags = (
         string_flag("gateway", "The type of gateway to run: mesh, ingress or terminating."),
@@ -151,7 +151,7 @@ class _Envoy:
 
     def __init__(self, parsed: Parsed, agent: Client) -> None:
         self._flags, self._agent = parsed, agent
-        self._patience = Patience(parsed["wait"], permissions_may_come=True)
+        self._patience = StartupRetry(parsed["wait"], permissions_may_come=True)
         self._gateway = str(parsed["gateway"])
         self._service = str(parsed["service"])
         self._proxy_id = str(parsed["proxy-id"])

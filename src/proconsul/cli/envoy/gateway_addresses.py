@@ -18,7 +18,7 @@ GATEWAY_PORT = 443
 
 
 @dataclass(frozen=True, slots=True)
-class ServiceAddress:
+class AddressFlag:
     host: str = ""
     port: int = GATEWAY_PORT
 
@@ -26,14 +26,14 @@ class ServiceAddress:
         return {"Address": self.host, "Port": self.port}
 
 
-def parse_address(text: str) -> ServiceAddress:
+def parse_address(text: str) -> AddressFlag:
     """Parses `ip:port`, `[v6]:port`, an IP address (port 443), `:port` or a go-sockaddr template.
 
     Raises ValueError with Consul's text.
     """
     expanded = sockaddr_functions.expand(text)
     try:
-        return ServiceAddress(str(ipaddress.ip_address(expanded.strip("[]"))))
+        return AddressFlag(str(ipaddress.ip_address(expanded.strip("[]"))))
     except ValueError:
         host, colon, port = expanded.rpartition(":")
     if not colon:
@@ -42,10 +42,10 @@ def parse_address(text: str) -> ServiceAddress:
         raise ValueError(f'Error parsing address "{expanded}": too many colons in address')
     if port and not (port.isdecimal() and 0 < int(port) < 65536):
         raise ValueError(f'Error parsing port "{port}"')
-    return ServiceAddress(host.strip("[]"), int(port) if port else GATEWAY_PORT)
+    return AddressFlag(host.strip("[]"), int(port) if port else GATEWAY_PORT)
 
 
-def parse_named_address(text: str) -> tuple[str, ServiceAddress]:
+def parse_named_address(text: str) -> tuple[str, AddressFlag]:
     """Parses `<name>=<ip>:<port>`. Raises ValueError."""
     name, equals, address = text.partition("=")
     if not equals:
@@ -54,7 +54,7 @@ def parse_named_address(text: str) -> tuple[str, ServiceAddress]:
 
 
 def bind_config(
-    lan: ServiceAddress, wan: ServiceAddress, named: Sequence[tuple[str, ServiceAddress]]
+    lan: AddressFlag, wan: AddressFlag, named: Sequence[tuple[str, AddressFlag]]
 ) -> Mapping[str, Any] | None:
     """Returns the `config` that says where a gateway listens. Raises `CommandError`."""
     if named:

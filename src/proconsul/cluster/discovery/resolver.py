@@ -101,7 +101,7 @@ def installed_discover() -> Discover:
     return Discover([*default_providers(), *installed_providers()])
 
 
-class DiscoveryResolver:
+class JoinResolver:
     """Implements `Resolver`. Every call looks everything up again."""
 
     def __init__(self, discover: Discover) -> None:

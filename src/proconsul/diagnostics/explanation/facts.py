@@ -21,7 +21,7 @@ from proconsul.rpc.table import Method, RequestT
 CATALOG_PERMISSIONS = "service:read and node:read on all names"
 
 
-class Call(NamedTuple):
+class MeshCall(NamedTuple):
     """The call to explain. `datacenter` is that of the source."""
 
     source: str
@@ -55,7 +55,7 @@ class Fact(NamedTuple):
 class Facts:
     """All that is known about one call."""
 
-    call: Call
+    call: MeshCall
     authorizer: Authorizer
     """The permissions of the token in the datacenter of the agent that was asked."""
     default_allows: bool

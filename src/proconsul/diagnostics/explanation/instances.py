@@ -14,12 +14,12 @@ from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
 from proconsul.rpc import methods
 from proconsul.util.address import host_port
 
-Rows = Sequence[catalog.CheckServiceNode]
+InstanceRows = Sequence[catalog.CheckServiceNode]
 
 _REPAIR = "Repair what the checks report, or start another instance."
 
 
-def first_lines(rows: Rows, *, wan: bool = False) -> list[str]:
+def first_lines(rows: InstanceRows, *, wan: bool = False) -> list[str]:
     """Returns a line for each of the first instances, as many as a hop shows."""
     return [_describe(row, wan=wan) for row in rows[:DETAILS_MAX]]
 
@@ -57,7 +57,7 @@ def gateway_hops(facts: Facts, target: DiscoveryTarget) -> list[Hop]:
     return [_catalog_gateways(facts, remote)]
 
 
-def _direct(facts: Facts, target: DiscoveryTarget, gateways: Rows) -> Hop:
+def _direct(facts: Facts, target: DiscoveryTarget, gateways: InstanceRows) -> Hop:
     hop = Hop("network", target.datacenter)
     reason = (
         f"The gateway mode is none, so the caller dials the instances in {hop.datacenter} itself."
@@ -81,7 +81,9 @@ def _catalog_gateways(facts: Facts, hop: Hop) -> Hop:
     return _gateways(facts, hop, found.response.nodes or ())
 
 
-def _gateways(facts: Facts, hop: Hop, rows: Rows, *, is_behind_gateway: bool = False) -> Hop:
+def _gateways(
+    facts: Facts, hop: Hop, rows: InstanceRows, *, is_behind_gateway: bool = False
+) -> Hop:
     if not rows:
         remedy = "Start one there with `proconsul connect envoy -gateway=mesh -register`."
         return facts.absent(
@@ -98,7 +100,9 @@ def _gateways(facts: Facts, hop: Hop, rows: Rows, *, is_behind_gateway: bool = F
     )
 
 
-def destination_hop(facts: Facts, target: DiscoveryTarget, proxies: Fact) -> tuple[Hop, Rows]:
+def destination_hop(
+    facts: Facts, target: DiscoveryTarget, proxies: Fact
+) -> tuple[Hop, InstanceRows]:
     """Evaluates the proxies that accept calls for a target. Also returns the healthy ones."""
     hop, here = Hop("destination", target.datacenter), facts.call.datacenter
     if proxies.error:
@@ -177,8 +181,8 @@ def _tried_anyway(hop: Hop) -> Hop:
 
 
 def _count_healthy(
-    hop: Hop, rows: Rows, kind: str, *, wan: bool = False, only_passing: bool = False
-) -> tuple[Hop, Rows]:
+    hop: Hop, rows: InstanceRows, kind: str, *, wan: bool = False, only_passing: bool = False
+) -> tuple[Hop, InstanceRows]:
     """Returns the hop with its instances, failing ones first, and the healthy instances."""
     healthy, failing = list[catalog.CheckServiceNode](), list[catalog.CheckServiceNode]()
     for row in rows:

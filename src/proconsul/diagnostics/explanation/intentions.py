@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from proconsul.diagnostics.explanation.conditions import conditions
 from proconsul.diagnostics.explanation.facts import Facts
-from proconsul.diagnostics.explanation.instances import Rows
+from proconsul.diagnostics.explanation.instances import InstanceRows
 from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, Verdict, mixed
 from proconsul.domain import intention as ixn
 from proconsul.domain import mesh_requests
@@ -21,7 +21,7 @@ _NO_JWT = ", because proconsul cannot verify a JWT"
 _EVERY_REQUEST = (None, IntentionHTTPPermission(), IntentionHTTPPermission(path_prefix="/"))
 
 
-def intention_hop(facts: Facts, service: str, datacenter: str, proxies: Rows) -> Hop:
+def intention_hop(facts: Facts, service: str, datacenter: str, proxies: InstanceRows) -> Hop:
     """Evaluates by the copy of the intentions in `datacenter`. `proxies` are those that enforce them."""
     hop, source = Hop("intention", datacenter), facts.call.source
     entry = mesh_requests.IntentionMatchEntry(ixn.DEFAULT_NAMESPACE, service)
@@ -100,7 +100,7 @@ def _by_permissions(hop: Hop, name: str, grant: Sequence[IntentionPermission]) -
             )
 
 
-def _if_http(facts: Facts, hop: Hop, service: str, proxies: Rows) -> Hop:
+def _if_http(facts: Facts, hop: Hop, service: str, proxies: InstanceRows) -> Hop:
     """Permissions deny all connections to a proxy that does not see requests."""
     request = mesh_requests.ServiceConfigRequest(name=service, datacenter=hop.datacenter)
     found = facts.get(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, request)

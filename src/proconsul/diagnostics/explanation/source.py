@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from proconsul.agent.proxies.overrides import PREPARED_QUERY, overrides_of
 from proconsul.diagnostics.explanation.facts import Facts
-from proconsul.diagnostics.explanation.instances import Rows, first_lines
+from proconsul.diagnostics.explanation.instances import InstanceRows, first_lines
 from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, shortened
 from proconsul.domain import catalog
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
@@ -51,7 +51,7 @@ def entrances(facts: Facts) -> list[Entrance]:
     return [Entrance(facts.absent(hop, "not-registered", reason, remedy))]
 
 
-def _of_sidecars(facts: Facts, hop: Hop, sidecars: Rows) -> list[Entrance]:
+def _of_sidecars(facts: Facts, hop: Hop, sidecars: InstanceRows) -> list[Entrance]:
     call, lacking = facts.call, []
     groups: dict[Entrance, list[catalog.CheckServiceNode]] = {}
     for row in sidecars:
@@ -90,7 +90,7 @@ def _of_upstream(
     return Entrance(hop, overrides, upstream.destination_type == PREPARED_QUERY)
 
 
-def _of_ingress(facts: Facts, hop: Hop, gateways: Rows) -> Entrance:
+def _of_ingress(facts: Facts, hop: Hop, gateways: InstanceRows) -> Entrance:
     name, destination = facts.call.source, facts.call.destination
     request = ServiceSpecificRequest(datacenter=hop.datacenter, service_name=name)
     found = facts.get(methods.CATALOG_GATEWAY_SERVICES, request)
@@ -119,7 +119,7 @@ def _of_ingress(facts: Facts, hop: Hop, gateways: Rows) -> Entrance:
     return Entrance(hop, overrides_of(catalog.Upstream(), hop.datacenter, ""))
 
 
-def _running(facts: Facts, hop: Hop, rows: Rows) -> Hop:
+def _running(facts: Facts, hop: Hop, rows: InstanceRows) -> Hop:
     """A proxy makes calls even if its service is critical, so only checks of its port and agent count."""
     of_all = f"of {len(rows)} proxies of {facts.call.source}"
     down = _failing(rows, lambda check: check.type == "tcp" and bool(check.service_id))
@@ -139,7 +139,7 @@ def _running(facts: Facts, hop: Hop, rows: Rows) -> Hop:
     return _listed(hop, rows)
 
 
-def _failing(rows: Rows, counts: Callable[[catalog.HealthCheck], bool]) -> Rows:
+def _failing(rows: InstanceRows, counts: Callable[[catalog.HealthCheck], bool]) -> InstanceRows:
     return [
         row
         for row in rows
@@ -147,5 +147,5 @@ def _failing(rows: Rows, counts: Callable[[catalog.HealthCheck], bool]) -> Rows:
     ]
 
 
-def _listed(hop: Hop, rows: Rows) -> Hop:
+def _listed(hop: Hop, rows: InstanceRows) -> Hop:
     return hop.with_details(first_lines(rows), len(rows))

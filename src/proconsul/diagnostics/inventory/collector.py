@@ -10,7 +10,7 @@ from proconsul.diagnostics.inventory.client import InventoryClient
 from proconsul.diagnostics.inventory.facts import DatacenterFacts
 from proconsul.domain.coordinate import DatacenterMap
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
-from proconsul.gossip.core.serf.coordinate import Coordinate
+from proconsul.gossip.core.serf.coordinate import VivaldiCoordinate
 from proconsul.rpc import methods
 from proconsul.rpc.methods import Empty
 from proconsul.runtime.workers import compute
@@ -47,7 +47,7 @@ def _nearest(origin: str, names: list[str], maps: Sequence[DatacenterMap]) -> li
     """Returns the other datacenters by the median distance between their servers and those of `origin`."""
     positions = {
         area.datacenter: [
-            Coordinate(tuple(coord.vec), coord.error, coord.adjustment, coord.height)
+            VivaldiCoordinate(tuple(coord.vec), coord.error, coord.adjustment, coord.height)
             for server in area.coordinates or ()
             if (coord := server.coord) is not None and coord.vec
         ]

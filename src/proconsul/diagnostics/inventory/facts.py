@@ -21,7 +21,7 @@ from proconsul.domain.prepared_query import PreparedQuery
 from proconsul.runtime.scheduler import OVER_BUDGET, OverBudgetError
 from proconsul.util.gocase import go_lower
 
-Instances = list[catalog.CheckServiceNode]
+InstanceList = list[catalog.CheckServiceNode]
 
 _FAILING = (catalog.WARNING, catalog.CRITICAL)
 
@@ -34,13 +34,13 @@ class DatacenterFacts:
     servers: Sequence[RaftServer] = ()
     nearest: Sequence[str] = ()
     """The other datacenters, the nearest first."""
-    services: dict[str, Instances] = field(default_factory=dict)
-    proxies: dict[str, Instances] = field(default_factory=dict)
+    services: dict[str, InstanceList] = field(default_factory=dict)
+    proxies: dict[str, InstanceList] = field(default_factory=dict)
     """Sidecars and native instances, by the service for which they accept calls."""
-    terminating: dict[str, Instances] = field(default_factory=dict)
+    terminating: dict[str, InstanceList] = field(default_factory=dict)
     """Terminating gateways, by the service behind them or by `*`."""
-    kinds: dict[str, Instances] = field(default_factory=dict)
-    gateways: Instances = field(default_factory=list)
+    kinds: dict[str, InstanceList] = field(default_factory=dict)
+    gateways: InstanceList = field(default_factory=list)
     """The mesh gateways, healthy or not, each with at most one warning and one critical check."""
     failed_servers: set[str] = field(default_factory=set)
     """The nodes of the `consul` service that gossip has declared failed."""
@@ -95,7 +95,7 @@ class DatacenterFacts:
         """Returns a config entry, if it exists."""
         return self.entries.get((kind, go_lower(name)))
 
-    def instances(self, service: str, *, connect: bool) -> Instances:
+    def instances(self, service: str, *, connect: bool) -> InstanceList:
         """Returns the instances of a service, or with `connect` those that accept its calls in the mesh."""
         name = go_lower(service)
         if not connect:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from proconsul.agent.proxies.overrides import PREPARED_QUERY, overrides_of
 from proconsul.diagnostics.inventory.client import Gap
-from proconsul.diagnostics.inventory.facts import DatacenterFacts, Instances, Inventory
+from proconsul.diagnostics.inventory.facts import DatacenterFacts, InstanceList, Inventory
 from proconsul.domain import catalog
 from proconsul.domain.config_entries.kinds import WILDCARD
 from proconsul.domain.discovery_chain.compile import compile_chain
@@ -39,7 +39,7 @@ class CallRoute(NamedTuple):
 
     origin: str
     wanted: Wanted
-    callers: Instances
+    callers: InstanceList
     branches: list[list[DiscoveryTarget]]
     """Routers and splitters make several branches. Each has its targets in the order of failover."""
     query: ServiceQuery | None = None
@@ -65,7 +65,7 @@ class Routes:
 
     def of_proxies(self, origin: DatacenterFacts) -> list[CallRoute]:
         """Returns the routes of all sidecars and ingress gateways. Equal upstreams share one."""
-        callers: dict[Wanted, Instances] = {}
+        callers: dict[Wanted, InstanceList] = {}
         for row in origin.kinds.get(catalog.CONNECT_PROXY, ()):
             for upstream in row.service.proxy.upstreams or ():
                 overrides = overrides_of(upstream, origin.name, row.service.proxy.mesh_gateway.mode)
@@ -111,7 +111,7 @@ class Routes:
                     routes.append(route)
         return routes
 
-    def follow(self, origin: DatacenterFacts, wanted: Wanted, callers: Instances) -> CallRoute:
+    def follow(self, origin: DatacenterFacts, wanted: Wanted, callers: InstanceList) -> CallRoute:
         """Returns one route. It has no branches if it cannot be followed."""
         self._inventory.check_budget()
         route = CallRoute(origin.name, wanted, callers, [])

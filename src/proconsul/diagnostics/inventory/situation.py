@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from proconsul.diagnostics.inventory.facts import DatacenterFacts, Instances, Inventory
+from proconsul.diagnostics.inventory.facts import DatacenterFacts, InstanceList, Inventory
 from proconsul.diagnostics.inventory.routes import CallRoute
 from proconsul.domain import catalog
 from proconsul.domain.base import GoStruct
@@ -59,7 +59,7 @@ class Situation:
         """Returns True if the instance remains and gets calls."""
         return not self.loss.takes(datacenter, row) and health_of(row)[0]
 
-    def gateways(self, datacenter: DatacenterFacts) -> Instances:
+    def gateways(self, datacenter: DatacenterFacts) -> InstanceList:
         """Returns the mesh gateways that work."""
         return [row for row in datacenter.gateways if self.is_healthy(datacenter.name, row)]
 

@@ -14,7 +14,7 @@ from proconsul.diagnostics.inventory.consequences import (
     changed_quorum,
     consequences,
 )
-from proconsul.diagnostics.inventory.facts import DatacenterFacts, Instances, Inventory
+from proconsul.diagnostics.inventory.facts import DatacenterFacts, InstanceList, Inventory
 from proconsul.diagnostics.inventory.routes import CallRoute, Routes, Wanted, source_of
 from proconsul.diagnostics.inventory.situation import Loss, Place, Situation, gateway_names
 from proconsul.domain import catalog
@@ -193,7 +193,7 @@ class _Comparison:
         return sorted(changed, key=lambda row: (OUTCOMES.index(row.outcome), row.name))
 
     def _service(
-        self, home: DatacenterFacts, rows: Instances, failovers: list[Place]
+        self, home: DatacenterFacts, rows: InstanceList, failovers: list[Place]
     ) -> list[ChangedService]:
         """Returns one row if the service loses instances. `failovers` are those of the routes to it."""
         name = rows[0].service.service

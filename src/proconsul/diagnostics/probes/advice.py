@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from proconsul.diagnostics.probes.findings import State
-from proconsul.diagnostics.probes.server_rows import Advice, Overview, Server, Severity
+from proconsul.diagnostics.probes.server_rows import Advice, Overview, ServerRow, Severity
 from proconsul.runtime.disk_space import RESERVE_BYTES
 
 DISK_LOW_BYTES = 1 << 30
@@ -47,7 +47,7 @@ def _about_quorum(overview: Overview) -> Iterator[Advice]:
         yield Advice(Severity.NOTE, "even-voters", reason, "Add or remove one server.")
 
 
-def _about_server(server: Server) -> Iterator[Advice]:
+def _about_server(server: ServerRow) -> Iterator[Advice]:
     node, raft, disk = server.node, server.raft, server.disk
     if server.state is State.FAILS:
         remedy = f"Start it. If it is gone for good, run `proconsul force-leave {node}`."

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from enum import StrEnum
 from typing import Self
 
-from proconsul.federation.reports import Probe, Record
-from proconsul.rpc.dialer import Hop
+from proconsul.federation.reports import Probe, ReportRecord
+from proconsul.rpc.dialer import DialStage
 
 DENIED = "missing-rights"
 SILENT = "no-answer"
@@ -26,7 +26,7 @@ class State(StrEnum):
     FAILS = "fails"
 
 
-class View(StrEnum):
+class Freshness(StrEnum):
     """Whether the data about a datacenter are its own and current."""
 
     LIVE = "live"
@@ -36,7 +36,7 @@ class View(StrEnum):
     LIMITED = "limited"
 
 
-class Problem(Record, frozen=True):
+class Problem(ReportRecord, frozen=True):
     cause: str
     reason: str
     remedy: str = ""
@@ -49,14 +49,16 @@ class Problem(Record, frozen=True):
         remedy = probe.remedy or "Run `proconsul federation status` on a server at both ends."
         reason = probe.reason
         # Errors of the network may begin with a name or an address, which must keep its case.
-        if probe.hop == Hop.DIAL.value or not reason.partition(" ")[0].isalpha():
+        if probe.hop == DialStage.DIAL.value or not reason.partition(" ")[0].isalpha():
             reason = f"The connection fails: {reason}"
         return cls(probe.cause, _sentence(reason), _sentence(remedy), probe.hop, probe.part)
 
     @property
-    def view(self) -> View:
+    def view(self) -> Freshness:
         """The view of a datacenter that gave this problem instead of its report."""
-        return {DENIED: View.DENIED, CANNOT_PROBE: View.LIMITED}.get(self.cause, View.UNREACHABLE)
+        return {DENIED: Freshness.DENIED, CANNOT_PROBE: Freshness.LIMITED}.get(
+            self.cause, Freshness.UNREACHABLE
+        )
 
 
 def _sentence(text: str) -> str:

@@ -14,7 +14,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from proconsul.diagnostics.probes.client import ProbeClient
-from proconsul.diagnostics.probes.findings import View
+from proconsul.diagnostics.probes.findings import Freshness
 from proconsul.diagnostics.probes.matrix import PENDING, Matrix, Observation, compose
 from proconsul.runtime.single_flight import SingleFlight, Spawn
 
@@ -55,7 +55,7 @@ class LiveMatrix:
         deadline = clock() + (min(wait_s or WAIT_S_MAX, WAIT_S_MAX) if seen_index else COMPLETE_S)
         while True:
             index, matrix = await self._matrix
-            is_complete = all(row.view is not View.PENDING for row in matrix.datacenters)
+            is_complete = all(row.view is not Freshness.PENDING for row in matrix.datacenters)
             if (index != seen_index if seen_index else is_complete) or clock() >= deadline:
                 return index, matrix
             await asyncio.sleep(min(TICK_S, deadline - clock()))
@@ -65,7 +65,9 @@ class LiveMatrix:
         if clock() - self._composed_at > REFRESH_S:  # nobody has looked, so all data are old
             for name, last in self._observations.items():
                 if self._wall() - last.seen_at > REFRESH_S:
-                    self._observations[name] = replace(last, view=View.PENDING, problem=PENDING)
+                    self._observations[name] = replace(
+                        last, view=Freshness.PENDING, problem=PENDING
+                    )
         await asyncio.wait([self._listing.start()], timeout=TICK_S)
         self._follow_datacenters()
         await asyncio.wait([poll.start() for poll in self._polls.values()], timeout=TICK_S)
@@ -100,10 +102,10 @@ class LiveMatrix:
         probe_report = await self._client.best_probe_report(name, peers)
         if name not in self._observations:
             return
-        view = probe_report.problem.view if probe_report.problem else View.LIVE
-        if view is View.UNREACHABLE:
+        view = probe_report.problem.view if probe_report.problem else Freshness.LIVE
+        if view is Freshness.UNREACHABLE:
             observation = replace(self._observations[name], view=view, problem=probe_report.problem)
-        elif view is View.DENIED:
+        elif view is Freshness.DENIED:
             observation = Observation(view, probe_report.problem)
         else:
             observation = Observation(

@@ -13,7 +13,13 @@ from msgspec.structs import replace
 
 from proconsul.diagnostics.probes import matrix_rows as rows
 from proconsul.diagnostics.probes.client import leader_of
-from proconsul.diagnostics.probes.findings import NO_SUCH_DATACENTER, Problem, State, View, worst
+from proconsul.diagnostics.probes.findings import (
+    NO_SUCH_DATACENTER,
+    Freshness,
+    Problem,
+    State,
+    worst,
+)
 from proconsul.domain.operator import RaftServer
 from proconsul.federation.reports import DatacenterProbe, ProbeReport
 from proconsul.federation.status_causes import Cause
@@ -34,7 +40,7 @@ _NEAR_CAUSES = {
 class Observation(Struct, frozen=True):
     """The latest data about one datacenter. `problem` is None exactly if the view is live."""
 
-    view: View = View.PENDING
+    view: Freshness = Freshness.PENDING
     problem: Problem | None = PENDING
     probe_report: ProbeReport | None = None
     peers: list[RaftServer] = []
@@ -57,13 +63,17 @@ class Matrix(Struct, frozen=True):
 def compose(home: str, observations: Mapping[str, Observation], now: float) -> Matrix:
     """Returns the matrix. `observations` includes `home`, and `now` is in Unix seconds."""
     names, own = sorted(observations), observations[home]
-    outside = own if own.view is View.LIVE else Observation()
+    outside = own if own.view is Freshness.LIVE else Observation()
     datacenters, links, hashes, states = [], [], [], set[State]()
     for name in names:
         observation, probe = observations[name], outside.towards(name)
-        is_overdue = observation.view is not View.DENIED and now - observation.seen_at > OVERDUE_S
+        is_overdue = (
+            observation.view is not Freshness.DENIED and now - observation.seen_at > OVERDUE_S
+        )
         if name != home and is_overdue and probe and rows.is_cut(probe):
-            observation = replace(observation, view=View.UNREACHABLE, problem=Problem.of(probe))
+            observation = replace(
+                observation, view=Freshness.UNREACHABLE, problem=Problem.of(probe)
+            )
         datacenter = _datacenter(name, observation, outside, now)
         outgoing = [_link(name, to, observation) for to in names if to != name]
         datacenters.append(datacenter)
@@ -77,7 +87,7 @@ def compose(home: str, observations: Mapping[str, Observation], now: float) -> M
 def _link(source: str, to: str, observation: Observation) -> rows.Link:
     probe = observation.towards(to)
     round_trip_ms = rows.round_trip_ms(probe) if probe else None
-    if observation.view is not View.LIVE:
+    if observation.view is not Freshness.LIVE:
         last = rows.link_finding(probe)[0] if probe else None
         return rows.Link(State.UNKNOWN, observation.problem, source, to, round_trip_ms, last)
     if probe is None:
@@ -95,7 +105,7 @@ def not_known(source: str, to: str) -> Problem:
 def _datacenter(
     name: str, observation: Observation, outside: Observation, now: float
 ) -> rows.Datacenter:
-    is_live, probe_report = observation.view is View.LIVE, observation.probe_report
+    is_live, probe_report = observation.view is Freshness.LIVE, observation.probe_report
     observer = observation if is_live else outside
     probe, leader = observer.towards(name), leader_of(observation.peers)
     if probe and observer.probe_report:
@@ -121,45 +131,53 @@ def _datacenter(
 
 def _unobserved(
     name: str, observation: Observation
-) -> tuple[list[rows.Server], list[rows.Gateway]]:
+) -> tuple[list[rows.MatrixServer], list[rows.MatrixGateway]]:
     """Returns the last known members of a datacenter that no server probes for us."""
     unknown = (State.UNKNOWN, observation.problem)
     registered = observation.probe_report.gateways.get(name, []) if observation.probe_report else []
     return (
-        [rows.Server(*unknown, peer.node, peer.address, peer.leader) for peer in observation.peers],
+        [
+            rows.MatrixServer(*unknown, peer.node, peer.address, peer.leader)
+            for peer in observation.peers
+        ],
         [rows.gateway_row(gateway, unknown) for gateway in registered],
     )
 
 
-def _replication(observation: Observation) -> list[rows.Replication]:
+def _replication(observation: Observation) -> list[rows.MatrixReplication]:
     if observation.probe_report is None:
         return []
     to_primary = observation.towards(observation.probe_report.status.primary_datacenter)
     kinds = [rows.replication(replica, to_primary) for replica in observation.probe_report.replicas]
-    if observation.view is View.LIVE:
+    if observation.view is Freshness.LIVE:
         return kinds
     return [
-        rows.Replication(State.UNKNOWN, observation.problem, row.kind, row.index, row.last_success)
+        rows.MatrixReplication(
+            State.UNKNOWN, observation.problem, row.kind, row.index, row.last_success
+        )
         for row in kinds
     ]
 
 
 def _finding(
-    observation: Observation, probe: DatacenterProbe | None, parts: Sequence[rows.Row]
+    observation: Observation, probe: DatacenterProbe | None, parts: Sequence[rows.MatrixRow]
 ) -> rows.Finding:
     if probe and not probe.reachable:
         return State.UNKNOWN if probe.cause in _NEAR_CAUSES else State.FAILS, Problem.of(probe)
     if failed := next((part for part in parts if part.state is State.FAILS), None):
         return State.DEGRADED, failed.problem
-    if probe and observation.view in {View.LIVE, View.LIMITED}:
+    if probe and observation.view in {Freshness.LIVE, Freshness.LIMITED}:
         return rows.WORKS
-    is_lost = observation.view is View.UNREACHABLE and probe is None
+    is_lost = observation.view is Freshness.UNREACHABLE and probe is None
     return State.FAILS if is_lost else State.UNKNOWN, observation.problem
 
 
 def _watched_fields(datacenter: rows.Datacenter, links: Sequence[rows.Link]) -> Iterator[object]:
     """Leaves out times, and reasons, which may contain times or the ports of single connections."""
-    members: list[rows.Server | rows.Gateway] = [*datacenter.servers, *datacenter.gateways]
+    members: list[rows.MatrixServer | rows.MatrixGateway] = [
+        *datacenter.servers,
+        *datacenter.gateways,
+    ]
     yield datacenter.name, datacenter.view, datacenter.leader
     ((member.node, member.address) for member in members)
     ((kind.lag_rows, kind.lag_indexes) for kind in datacenter.replication)

@@ -6,13 +6,13 @@ from collections.abc import Sequence
 
 from msgspec import field
 
-from proconsul.diagnostics.probes.findings import Problem, State, View
+from proconsul.diagnostics.probes.findings import Freshness, Problem, State
 from proconsul.federation.replicator import remedy_for, token_hint
 from proconsul.federation.reports import (
     DatacenterProbe,
-    Record,
     RegisteredGateway,
     ReplicaProgress,
+    ReportRecord,
 )
 from proconsul.federation.status_causes import Cause
 
@@ -22,27 +22,27 @@ _BEHIND_THE_GATEWAY = {Cause.REMOTE_SERVERS_UNREACHABLE.value, Cause.SERVER_DOWN
 _OF_THE_SERVER = {Cause.SERVER_UNREACHABLE.value, Cause.MISSING_NAME.value, *_BEHIND_THE_GATEWAY}
 
 
-class Row(Record, frozen=True):
+class MatrixRow(ReportRecord, frozen=True):
     """`problem` is None exactly if the state is `works`."""
 
     state: State
     problem: Problem | None
 
 
-class Server(Row, frozen=True):
+class MatrixServer(MatrixRow, frozen=True):
     node: str
     address: str
     leader: bool
 
 
-class Gateway(Row, frozen=True):
+class MatrixGateway(MatrixRow, frozen=True):
     node: str
     id: str = field(name="ID")
     address: str
     wan_address: str = field(name="WANAddress")
 
 
-class Replication(Row, frozen=True):
+class MatrixReplication(MatrixRow, frozen=True):
     kind: str
     index: int
     last_success: str | None
@@ -50,23 +50,23 @@ class Replication(Row, frozen=True):
     lag_indexes: int | None = None
 
 
-class Link(Row, frozen=True):
+class Link(MatrixRow, frozen=True):
     source: str = field(name="From")
     to: str
     round_trip_ms: float | None = field(default=None, name="RoundTripMS")
     last_state: State | None = None
 
 
-class Datacenter(Row, frozen=True):
+class Datacenter(MatrixRow, frozen=True):
     name: str
-    view: View
+    view: Freshness
     seen_from: str
     seen_at: str | None
     age_seconds: int | None
     leader: str
-    servers: list[Server]
-    gateways: list[Gateway]
-    replication: list[Replication]
+    servers: list[MatrixServer]
+    gateways: list[MatrixGateway]
+    replication: list[MatrixReplication]
 
 
 def is_cut(probe: DatacenterProbe) -> bool:
@@ -90,17 +90,19 @@ def link_finding(probe: DatacenterProbe) -> Finding:
     return WORKS
 
 
-def servers(probe: DatacenterProbe, leader: str, *, from_inside: bool) -> list[Server]:
+def servers(probe: DatacenterProbe, leader: str, *, from_inside: bool) -> list[MatrixServer]:
     """Evaluates the servers of a datacenter. A server behind a broken route may well be running."""
     rows = []
     for server in sorted(probe.servers, key=lambda server: server.node):
         state = State.FAILS if from_inside or server.cause in _OF_THE_SERVER else State.UNKNOWN
         finding = WORKS if server.reachable else (state, Problem.of(server))
-        rows.append(Server(*finding, server.node, server.address, server.node == leader))
+        rows.append(MatrixServer(*finding, server.node, server.address, server.node == leader))
     return rows
 
 
-def own_gateways(probe: DatacenterProbe, registered: Sequence[RegisteredGateway]) -> list[Gateway]:
+def own_gateways(
+    probe: DatacenterProbe, registered: Sequence[RegisteredGateway]
+) -> list[MatrixGateway]:
     """Evaluates gateways by the probes of their own datacenter, which notice a failure before the checks
     do."""
     failed = {row.address: Problem.of(row) for row in probe.local_gateways() if not row.reachable}
@@ -111,10 +113,14 @@ def own_gateways(probe: DatacenterProbe, registered: Sequence[RegisteredGateway]
         for gateway in registered
     ]
     gone = sorted(failed.keys() - {gateway.address for gateway in registered})
-    return rows + [Gateway(State.FAILS, failed[address], "", "", address, "") for address in gone]
+    return rows + [
+        MatrixGateway(State.FAILS, failed[address], "", "", address, "") for address in gone
+    ]
 
 
-def far_gateways(probe: DatacenterProbe, registered: Sequence[RegisteredGateway]) -> list[Gateway]:
+def far_gateways(
+    probe: DatacenterProbe, registered: Sequence[RegisteredGateway]
+) -> list[MatrixGateway]:
     """Evaluates the gateways of a datacenter that does not report, by the route that leads through them."""
     if not is_cut(probe) or probe.cause in _BEHIND_THE_GATEWAY:
         return [gateway_row(gateway, _checked(gateway)) for gateway in registered]
@@ -133,23 +139,25 @@ def _checked(gateway: RegisteredGateway) -> Finding:
     )
 
 
-def gateway_row(gateway: RegisteredGateway, finding: Finding) -> Gateway:
+def gateway_row(gateway: RegisteredGateway, finding: Finding) -> MatrixGateway:
     """Returns the row of a registered gateway."""
-    return Gateway(*finding, gateway.node, gateway.service_id, gateway.address, gateway.wan_address)
+    return MatrixGateway(
+        *finding, gateway.node, gateway.service_id, gateway.address, gateway.wan_address
+    )
 
 
-def replication(replica: ReplicaProgress, to_primary: DatacenterProbe | None) -> Replication:
+def replication(replica: ReplicaProgress, to_primary: DatacenterProbe | None) -> MatrixReplication:
     """Evaluates one kind. Its blocking query may not have noticed yet that the primary is cut off."""
     known, error = (replica.kind, replica.index, replica.last_success), replica.last_error
     if not replica.running:
         reason = "Only the leader replicates, and no leader has reported."
         problem = Problem("not-leader", reason, "Check that there is a leader that runs proconsul.")
-        return Replication(State.UNKNOWN, problem, *known)
+        return MatrixReplication(State.UNKNOWN, problem, *known)
     if to_primary is not None and is_cut(to_primary):
-        return Replication(State.FAILS, Problem.of(to_primary), *known)
+        return MatrixReplication(State.FAILS, Problem.of(to_primary), *known)
     if error:
         reason = f"The replication of {replica.kind} fails: {error}{token_hint(error)}"
         advice = remedy_for(error)
         remedy = f"{advice[0].upper()}{advice[1:]}."
-        return Replication(State.FAILS, Problem("replication", reason, remedy), *known)
-    return Replication(State.WORKS, None, *known, replica.lag_rows, replica.lag_indexes)
+        return MatrixReplication(State.FAILS, Problem("replication", reason, remedy), *known)
+    return MatrixReplication(State.WORKS, None, *known, replica.lag_rows, replica.lag_indexes)

@@ -15,11 +15,11 @@ from proconsul.federation.status_causes import Cause
 from proconsul.rpc import dialer
 
 _FAILING = {
-    dialer.Hop.DIAL.value: "tcp",
-    dialer.Hop.SNI.value: "sni",
-    dialer.Hop.TLS.value: "tls",
-    dialer.Hop.ALPN.value: "alpn",
-    dialer.Hop.RPC.value: "rpc",
+    dialer.DialStage.DIAL.value: "tcp",
+    dialer.DialStage.SNI.value: "sni",
+    dialer.DialStage.TLS.value: "tls",
+    dialer.DialStage.ALPN.value: "alpn",
+    dialer.DialStage.RPC.value: "rpc",
 }
 _BEFORE_ANY_ANSWER = {
     Cause.BEYOND_GATEWAY.value,

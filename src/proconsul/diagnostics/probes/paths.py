@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from proconsul.diagnostics.explanation.collector import collect, explain
-from proconsul.diagnostics.explanation.facts import Call, Facts
+from proconsul.diagnostics.explanation.facts import Facts, MeshCall
 from proconsul.diagnostics.explanation.instances import instances_hop
 from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, mixed, worst
 from proconsul.diagnostics.probes import findings
@@ -30,11 +30,11 @@ class PathTest:
         source: End,
         to: End,
         client: ProbeClient,
-        facts: Callable[[Call], Facts],
+        facts: Callable[[MeshCall], Facts],
     ) -> None:
         self._source, self._to, self._client = source, to, client
         self._here = source.datacenter or client.home
-        self._facts = facts(Call(source.service, to.service, self._here, to.datacenter))
+        self._facts = facts(MeshCall(source.service, to.service, self._here, to.datacenter))
 
     async def run(self) -> Report:
         """Returns the report. Errors of servers are a part of it."""

@@ -8,10 +8,10 @@ from typing import Self
 
 from msgspec import field
 
-from proconsul.diagnostics.probes.findings import Problem, State, View
+from proconsul.diagnostics.probes.findings import Freshness, Problem, State
 from proconsul.domain.autopilot import SERF_ALIVE, ServerHealth
 from proconsul.domain.operator import AutopilotConfig
-from proconsul.federation.reports import Disk, RaftProgress, Record, Series
+from proconsul.federation.reports import Disk, MetricSeries, RaftProgress, ReportRecord
 from proconsul.federation.status_rows import rfc3339
 
 
@@ -23,7 +23,7 @@ class Severity(StrEnum):
     NOTE = "note"
 
 
-class Advice(Record, frozen=True):
+class Advice(ReportRecord, frozen=True):
     severity: Severity
     cause: str
     reason: str
@@ -31,7 +31,7 @@ class Advice(Record, frozen=True):
     node: str = ""
 
 
-class Health(Record, frozen=True):
+class HealthRow(ReportRecord, frozen=True):
     """A server as the leader's autopilot sees it."""
 
     healthy: bool
@@ -53,7 +53,7 @@ class Health(Record, frozen=True):
         )
 
 
-class Autopilot(Record, frozen=True):
+class AutopilotRow(ReportRecord, frozen=True):
     cleanup_dead_servers: bool
     last_contact_threshold_ms: float = field(name="LastContactThresholdMS")
     max_trailing_logs: int
@@ -69,7 +69,7 @@ class Autopilot(Record, frozen=True):
         )
 
 
-class Server(Record, frozen=True):
+class ServerRow(ReportRecord, frozen=True):
     """`problem` says why `raft`, `disk` and `metrics` are missing."""
 
     node: str
@@ -79,23 +79,23 @@ class Server(Record, frozen=True):
     voter: bool
     state: State
     version: str = ""
-    health: Health | None = None
+    health: HealthRow | None = None
     raft: RaftProgress | None = None
     disk: Disk | None = None
-    metrics: Sequence[Series] = ()
+    metrics: Sequence[MetricSeries] = ()
     problem: Problem | None = None
 
 
-class Overview(Record, frozen=True):
+class Overview(ReportRecord, frozen=True):
     datacenter: str
     state: State = State.UNKNOWN
-    view: View = View.LIVE
+    view: Freshness = Freshness.LIVE
     seen_at: str | None = None
     age_seconds: int | None = None
     leader: str = ""
     voters: int = 0
     quorum: int = 0
     failure_tolerance: int | None = None
-    autopilot: Autopilot | None = None
+    autopilot: AutopilotRow | None = None
     advice: Sequence[Advice] = ()
-    servers: Sequence[Server] = ()
+    servers: Sequence[ServerRow] = ()

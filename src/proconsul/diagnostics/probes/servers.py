@@ -13,13 +13,13 @@ from msgspec.structs import replace
 
 from proconsul.diagnostics.probes.advice import advise
 from proconsul.diagnostics.probes.client import ProbeClient, ProbeResult, leader_of
-from proconsul.diagnostics.probes.findings import Problem, State, View, worst
+from proconsul.diagnostics.probes.findings import Freshness, Problem, State, worst
 from proconsul.diagnostics.probes.server_rows import (
     Advice,
-    Autopilot,
-    Health,
+    AutopilotRow,
+    HealthRow,
     Overview,
-    Server,
+    ServerRow,
     Severity,
 )
 from proconsul.domain.autopilot import SERF_ALIVE, ServerHealth
@@ -81,7 +81,7 @@ class ServerOverviews:
             voters=voters,
             quorum=voters // 2 + 1,
             failure_tolerance=health.value.failure_tolerance if has_health else None,
-            autopilot=Autopilot.of(settings.value) if settings.value else None,
+            autopilot=AutopilotRow.of(settings.value) if settings.value else None,
             servers=[
                 _server(peer, health.value.of(peer.id) if has_health else None, own)
                 for peer, own in sorted(
@@ -91,7 +91,7 @@ class ServerOverviews:
         )
 
     def _last_known(self, datacenter: str, problem: Problem) -> Overview:
-        if problem.view is View.DENIED:
+        if problem.view is Freshness.DENIED:
             self._last.pop(datacenter, None)
         seen_at, last = self._last.get(datacenter, (0.0, Overview(datacenter)))
         return replace(
@@ -106,14 +106,16 @@ class ServerOverviews:
 
 def _server(
     peer: RaftServer, health: ServerHealth | None, reply: ProbeResult[ServerDetails]
-) -> Server:
+) -> ServerRow:
     state, problem = _state(health, reply.problem), reply.problem
-    row = Server(peer.node, peer.id, peer.address, peer.leader, peer.voter, state, problem=problem)
+    row = ServerRow(
+        peer.node, peer.id, peer.address, peer.leader, peer.voter, state, problem=problem
+    )
     if health:
         # proconsul announces a version of Consul in gossip, so that number alone would mislead.
         is_consul = problem is not None and CANNOT_REPORT in problem.reason
         version = f"Consul {health.version}" if is_consul else ""
-        row = replace(row, health=Health.of(health), version=version)
+        row = replace(row, health=HealthRow.of(health), version=version)
     if own := reply.value:
         version = f"proconsul {own.version}"
         row = replace(row, version=version, raft=own.raft, disk=own.disk, metrics=own.metrics)
@@ -121,7 +123,7 @@ def _server(
 
 
 def _state(health: ServerHealth | None, problem: Problem | None) -> State:
-    if problem and problem.view is View.UNREACHABLE:  # but the leader may still reach it
+    if problem and problem.view is Freshness.UNREACHABLE:  # but the leader may still reach it
         return State.DEGRADED if health and health.healthy else State.FAILS
     if health is None:
         return State.UNKNOWN if problem else State.WORKS

@@ -15,7 +15,7 @@ from proconsul.domain.acl.rules import (
     RulesError,
     Syntax,
 )
-from proconsul.wire.hcl import HclError, Item, Items, Kind, Literal, Node, Values, parse
+from proconsul.wire.hcl import HclError, HclNode, Item, Items, Literal, TokenKind, Values, parse
 
 _UNKNOWN_KEYS_MAX, _KEY_CHARS_MAX = 8, 64
 _LEGACY_KEYS = frozenset({"keyring", "operator", *(resource.key for resource in Resource)})
@@ -75,9 +75,9 @@ def _by_field(root: Items) -> defaultdict[str, Items]:
     )
 
 
-def _matching(items: Items, name: str) -> tuple[list[Item], list[Node]]:
+def _matching(items: Items, name: str) -> tuple[list[Item], list[HclNode]]:
     """Returns the items of a field with further keys, and its values."""
-    nested, values = list[Item](), list[Node]()
+    nested, values = list[Item](), list[HclNode]()
     for item in items.items:
         key = item.keys[0].value if item.keys else ""
         if key == name or (len(key) == len(name) and key.casefold() == name.casefold()):
@@ -99,7 +99,7 @@ def _text(items: Items, name: str, path: str) -> str:
         raise HclError(f"At {at}: {path}: unknown type for string *ast.ObjectList")
     text = ""
     for value in values:
-        if not isinstance(value, Literal) or value.token.kind in {Kind.BOOL, Kind.FLOAT}:
+        if not isinstance(value, Literal) or value.token.kind in {TokenKind.BOOL, TokenKind.FLOAT}:
             at = value.token.at if isinstance(value, Literal) else value.at
             type_ = _GO_NODES[type(value)]
             raise HclError(f"At {at}: {path}: unknown type for string *ast.{type_}")

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from itertools import groupby
 
 from proconsul.domain.acl.rules import RulesError
-from proconsul.wire.hcl import HclError, Item, Items, Literal, Node, Token, Values, parse
+from proconsul.wire.hcl import HclError, HclNode, Item, Items, Literal, Token, Values, parse
 
 _RENAMED = {
     name: f"{name}_prefix"
@@ -46,7 +46,7 @@ def _first(key: Token) -> str:
     return _RENAMED.get(name, "policy" if name == "policy" else key.text)
 
 
-def _value(node: Node, indent: str) -> str:
+def _value(node: HclNode, indent: str) -> str:
     if isinstance(node, Literal):
         return node.token.text
     if not isinstance(node, Values):

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from proconsul.domain.filters.fields import Fields, Mapping, Record, Scalar, Sequence, fields_of
+from proconsul.domain.filters.fields import Fields, Mapping, Scalar, Sequence, StructType, fields_of
 from proconsul.domain.filters.filter import Filter, FilterError, Meter, Test
 from proconsul.domain.filters.grammar import parse
 from proconsul.domain.filters.tree import Both, Either, Expression, Match, Not, Operator
@@ -43,7 +43,7 @@ def build_filter(expression: str, row: type[msgspec.Struct], lenient: bool) -> F
 
 
 class _Compiler:
-    def __init__(self, fields: Record) -> None:
+    def __init__(self, fields: StructType) -> None:
         self._fields = fields
         self.comparisons = self._regexps_size = 0
 
@@ -145,7 +145,7 @@ def _selected(at: Fields, selector: tuple[str, ...], operator: Operator, leaf: T
             return lambda value, meter: (
                 inner(value[name], meter) if value and name in value else missing
             )
-        case Record(fields):
+        case StructType(fields):
             attribute, below = fields[name]
             inner = _selected(below, rest, operator, leaf)
             get = attrgetter(attribute)
@@ -168,12 +168,12 @@ def _in_any(inner: Test) -> Test:
 
 def _below(at: Fields, name: str) -> Fields | None:
     match at:
-        case Record(fields):
+        case StructType(fields):
             found = fields.get(name)
             return found[1] if found else None
         case Mapping(of):
             return of
-        case Sequence(Record() as record):
+        case Sequence(StructType() as record):
             return _below(record, name)
         case Sequence() | Scalar():
             return None

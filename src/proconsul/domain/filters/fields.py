@@ -50,7 +50,7 @@ class Mapping(NamedTuple):
         return _EMPTINESS | _MEMBERSHIP
 
 
-class Record(NamedTuple):
+class StructType(NamedTuple):
     """A struct: (attribute, type) by the field's Go name."""
 
     fields: dict[str, tuple[str, Fields]]
@@ -60,18 +60,18 @@ class Record(NamedTuple):
         return frozenset()
 
 
-Fields = Scalar | Sequence | Mapping | Record
+Fields = Scalar | Sequence | Mapping | StructType
 
 
 @cache
-def fields_of(row: type[msgspec.Struct]) -> Record:
+def fields_of(row: type[msgspec.Struct]) -> StructType:
     """Returns the fields that can be selected from rows of this type."""
     found = {
         field.encode_name: (field.name, fields)
         for field in untagged(row, Tag.NO_FILTER)
         if (fields := _fields(field.type)) is not None
     }
-    return Record(found)
+    return StructType(found)
 
 
 def _fields(hint: Any) -> Fields | None:

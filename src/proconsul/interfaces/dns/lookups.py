@@ -18,7 +18,7 @@ from proconsul.domain.prepared_query import (
     PreparedQueryExecuteRequest,
     PreparedQueryExecuteResponse,
 )
-from proconsul.interfaces.dns.questions import NodeLookup, QueryLookup, ServiceLookup
+from proconsul.interfaces.dns.questions import NodeLookup, QueryLookup, ServiceQuestion
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method, QueryT, ResponseT, ResultT
@@ -90,7 +90,7 @@ class Lookups:
                 raise MustWait
             await checkpoint()
 
-    async def service(self, lookup: ServiceLookup) -> c.IndexedCheckServiceNodes:
+    async def service(self, lookup: ServiceQuestion) -> c.IndexedCheckServiceNodes:
         """Returns the instances, healthy or not. Raises `ProconsulError`, `TimeoutError`."""
         settings = self._settings
         out: c.IndexedCheckServiceNodes = await self._fresh(

@@ -25,7 +25,7 @@ from proconsul.interfaces.dns.questions import (
     Lookup,
     NodeLookup,
     QueryLookup,
-    ServiceLookup,
+    ServiceQuestion,
     datacenter_above,
 )
 from proconsul.interfaces.dns.settings import DnsSettings
@@ -79,7 +79,7 @@ class Parents:
 
     async def _ends_names(self, lookup: Lookup | None, lookups: Lookups) -> bool:
         match lookup:
-            case ServiceLookup(service, datacenter, tag, connect=False, ingress=False) if tag:
+            case ServiceQuestion(service, datacenter, tag, connect=False, ingress=False) if tag:
 
                 async def instances() -> Any:
                     return (await lookups.service(replace(lookup, tag=""))).nodes

@@ -11,7 +11,7 @@ from proconsul.wire import dns
 _KINDS = frozenset({"service", "connect", "ingress", "node", "query", "addr"})
 
 
-class ServiceLookup(Struct, frozen=True):
+class ServiceQuestion(Struct, frozen=True):
     """`[tag.]name.service[.dc]`, `_name._tag[.service][.dc]`, `name.connect`, `name.ingress`."""
 
     service: str
@@ -41,7 +41,7 @@ class AddressLookup(Struct, frozen=True):
     address: bytes
 
 
-Lookup = ServiceLookup | NodeLookup | QueryLookup | AddressLookup
+Lookup = ServiceQuestion | NodeLookup | QueryLookup | AddressLookup
 
 
 def lookup_of(labels: dns.Name, qtype: int, datacenter: str) -> Lookup | None:
@@ -86,20 +86,20 @@ def _of_kind(kind: str, parts: list[str], suffixes: list[str], datacenter: str) 
         case "service":
             return _service(parts, datacenter)
         case "connect":
-            return ServiceLookup(parts[-1], datacenter, connect=True)
+            return ServiceQuestion(parts[-1], datacenter, connect=True)
         case "ingress":
-            return ServiceLookup(parts[-1], datacenter, ingress=True)
+            return ServiceQuestion(parts[-1], datacenter, ingress=True)
         case "node":
             return NodeLookup(".".join(parts), datacenter)
         case _:
             return QueryLookup(".".join(parts), datacenter)
 
 
-def _service(parts: list[str], datacenter: str) -> ServiceLookup:
+def _service(parts: list[str], datacenter: str) -> ServiceQuestion:
     if len(parts) == 2 and parts[0].startswith("_") and parts[1].startswith("_"):  # RFC 2782
         tag = parts[1][1:]
-        return ServiceLookup(parts[0][1:], datacenter, tag="" if tag == "tcp" else tag)
-    return ServiceLookup(parts[-1], datacenter, tag=".".join(parts[:-1]))
+        return ServiceQuestion(parts[0][1:], datacenter, tag="" if tag == "tcp" else tag)
+    return ServiceQuestion(parts[-1], datacenter, tag=".".join(parts[:-1]))
 
 
 def _address(parts: list[str]) -> AddressLookup | None:

@@ -30,7 +30,7 @@ from proconsul.interfaces.dns.questions import (
     Lookup,
     NodeLookup,
     QueryLookup,
-    ServiceLookup,
+    ServiceQuestion,
     lookup_of,
 )
 from proconsul.interfaces.dns.recursion import Recursion
@@ -136,7 +136,7 @@ class ZoneResolver:
         labels = self._without_domain(name)
         lookup = lookup_of(labels, request.question.qtype, self.settings.datacenter)
         match lookup:
-            case ServiceLookup() as lookup:
+            case ServiceQuestion() as lookup:
                 await self._service(request, lookup, reply)
             case NodeLookup() as lookup:
                 await self._node(request, lookup, reply)
@@ -180,7 +180,7 @@ class ZoneResolver:
             for suffix in (self.settings.domain, self.settings.alt_domain)
         )
 
-    async def _service(self, request: DnsRequest, lookup: ServiceLookup, reply: DnsReply) -> None:
+    async def _service(self, request: DnsRequest, lookup: ServiceQuestion, reply: DnsReply) -> None:
         try:
             out = await request.lookups.service(lookup)
         except (ProconsulError, TimeoutError) as error:
@@ -400,7 +400,7 @@ class ZoneResolver:
         """Returns up to three servers as NS records, and their addresses."""
         settings = self.settings
         try:
-            out = await request.lookups.service(ServiceLookup("consul", settings.datacenter))
+            out = await request.lookups.service(ServiceQuestion("consul", settings.datacenter))
         except (ProconsulError, TimeoutError) as error:
             self._log.warning("Unable to get list of servers: error=%s", error)
             return [], []

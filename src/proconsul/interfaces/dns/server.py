@@ -28,7 +28,7 @@ _ADDITIONALS_MAX = 2
 _SCOPELESS = frozenset({dns.NXDOMAIN, dns.SERVFAIL, dns.REFUSED, dns.NOTIMP})
 """Answers that are valid for clients of all subnets, whichever one the question names."""
 
-Outcome = bytes | None | Coroutine[Any, Any, bytes | None]
+DnsOutcome = bytes | None | Coroutine[Any, Any, bytes | None]
 
 
 class _Repeats:
@@ -74,7 +74,7 @@ class DnsServer:
         self._labels = (("node", settings.node_name),)
         self._cache = AnswerCache(self._agent, settings, self._token, self._rng, self._clock)
 
-    def handle(self, data: bytes, source_ip: str, tcp: bool) -> Outcome:
+    def handle(self, data: bytes, source_ip: str, tcp: bool) -> DnsOutcome:
         """Returns the answer, None for no answer, or a coroutine that has to run as a task."""
         if self._settings.allow_stale:
             started = self._clock()
@@ -103,7 +103,7 @@ class DnsServer:
 
     def _route(
         self, data: bytes, message: dns.Message, question: dns.Question, source: str, tcp: bool
-    ) -> Outcome:
+    ) -> DnsOutcome:
         settings = self._settings
         name = dns.lower(question.name)
         is_reverse = name[-1:] == (b"arpa",)

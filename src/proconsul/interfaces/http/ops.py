@@ -8,7 +8,7 @@ import re
 import uuid
 from typing import Any
 
-from proconsul.agent.events import VERSION_MAX, HeardEvent, UserEvent, check_event, encode_event
+from proconsul.agent.events import VERSION_MAX, FiredEvent, ReceivedEvent, check_event, encode_event
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.definitions import multierror
 from proconsul.domain.errors import ACL_NOT_FOUND, DomainError
@@ -150,7 +150,7 @@ async def event_fire(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/event/fire/:name"""
     if not req.rest:
         raise bad_request("Missing name")
-    event = UserEvent(
+    event = FiredEvent(
         id=str(uuid.uuid4()),
         name=req.rest,
         node_filter=req.first("node"),
@@ -173,7 +173,7 @@ async def event_fire(api: HttpApi, req: ApiRequest) -> Response:
         if ACL_NOT_FOUND in str(error):
             raise HttpError(500, str(error)) from None  # Consul does not answer 403 here
         raise
-    return api.json(req, _event(HeardEvent(event, 0)))
+    return api.json(req, _event(ReceivedEvent(event, 0)))
 
 
 async def event_list(api: HttpApi, req: ApiRequest) -> Response:
@@ -204,7 +204,7 @@ async def event_list(api: HttpApi, req: ApiRequest) -> Response:
     return api.json(req, rows, b"X-Consul-Index: %d\r\n" % index)
 
 
-def _event(heard: HeardEvent) -> dict[str, Any]:
+def _event(heard: ReceivedEvent) -> dict[str, Any]:
     event = heard.event
     payload = event.payload
     return {

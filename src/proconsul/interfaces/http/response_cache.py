@@ -26,7 +26,7 @@ from msgspec import Struct
 
 from proconsul.agent.agent import Agent
 from proconsul.interfaces.http.responses import contact_head, without_contact
-from proconsul.net.http import Handler, Request, Response
+from proconsul.net.http import Request, RequestHandler, Response
 from proconsul.net.http.batching import REQUEST_BYTES_MAX
 from proconsul.rpc.dependencies import Dependencies, collecting
 from proconsul.state.watch import Watch
@@ -85,7 +85,7 @@ class ResponseCache:
 
     def __init__(
         self,
-        handler: Handler,
+        handler: RequestHandler,
         agent: Agent,
         default_token: Callable[[], str],
         bytes_max: int = BYTES_MAX,

@@ -43,10 +43,10 @@ ROW = ("GET", "PUT", "DELETE")
 POINT, ROWS, WRITE = Cost.POINT, Cost.ROWS, Cost.WRITE
 SIGNING, EVERYBODY = Cost.SIGNING, Cost.EVERYBODY
 
-Entry = tuple[str, Cost, tuple[str, ...], Handler]
+RouteSpec = tuple[str, Cost, tuple[str, ...], Handler]
 """A pattern, the cost of its most expensive request for this agent, the methods and the handler."""
 
-ACL_ROUTES: tuple[Entry, ...] = tuple(
+ACL_ROUTES: tuple[RouteSpec, ...] = tuple(
     (pattern, cost, methods, acl.with_acls(handler))
     for pattern, cost, methods, handler in (
         ("/v1/acl/bootstrap", WRITE, PUT, acl.bootstrap),
@@ -88,7 +88,7 @@ ACL_ROUTES: tuple[Entry, ...] = tuple(
 
 def routes() -> dict[str, Route]:
     """Returns all endpoints by pattern. A pattern that ends with `/` matches all paths below it."""
-    table: tuple[Entry, ...] = (
+    table: tuple[RouteSpec, ...] = (
         ("/v1/agent/self", POINT, GET, agent.self_),
         ("/v1/agent/version", POINT, GET, agent.version),
         ("/v1/agent/host", POINT, GET, agent.host),

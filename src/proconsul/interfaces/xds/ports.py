@@ -19,7 +19,7 @@ import grpc.aio
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError
 
-Certificate = tuple[bytes, bytes]
+PemPair = tuple[bytes, bytes]
 """A certificate chain and its key, in PEM."""
 
 FREE_S_MAX = 2.0
@@ -40,13 +40,13 @@ class GrpcPorts:
         """`binds` are `host:port`, `[v6]:port` or `unix:/path`. Port 0 takes a free one."""
         self._binds, self._handler, self._options = list(binds), handler, options
         self._server: grpc.aio.Server | None = None
-        self._certificate: Certificate | None = None
+        self._certificate: PemPair | None = None
         self._retired: set[grpc.aio.Server] = set()
         self._scope = TaskScope("xds/ports")
         self.numbers: list[int] = []
         """The bound ports, in the order of `binds`."""
 
-    async def open(self, certificate: Certificate | None) -> None:
+    async def open(self, certificate: PemPair | None) -> None:
         """Starts listening, or replaces the certificate for new connections.
 
         Raises `ProconsulError` if an address is not free, or if gRPC cannot use the certificate. In the
@@ -91,7 +91,7 @@ class GrpcPorts:
                 return
 
 
-async def _require_usable(certificate: Certificate) -> None:
+async def _require_usable(certificate: PemPair) -> None:
     """Tries the certificate on a port of its own. gRPC accepts fewer types of keys than `ssl` does."""
     trial = grpc.aio.server()
     try:
@@ -111,7 +111,7 @@ async def _require_usable(certificate: Certificate) -> None:
         await _discard(trial)  # noqa: ASYNC102 - if this is cancelled, the agent is stopping
 
 
-def _can_bind(trial: grpc.aio.Server, certificate: Certificate | None) -> bool:
+def _can_bind(trial: grpc.aio.Server, certificate: PemPair | None) -> bool:
     try:
         _bind(trial, _TRIAL_BIND, certificate)
     except ProconsulError:
@@ -125,7 +125,7 @@ async def _discard(server: grpc.aio.Server) -> None:
     await server.stop(None)
 
 
-def _bind(server: grpc.aio.Server, bind: str, certificate: Certificate | None) -> int:
+def _bind(server: grpc.aio.Server, bind: str, certificate: PemPair | None) -> int:
     try:
         if certificate is None:
             return server.add_insecure_port(bind)

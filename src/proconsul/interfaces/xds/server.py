@@ -14,8 +14,8 @@ from typing import Any
 import grpc
 import grpc.aio
 
-from proconsul.interfaces.xds.ports import Certificate, GrpcPorts
-from proconsul.interfaces.xds.stream import SharedStreamState, Watch, XdsStream
+from proconsul.interfaces.xds.ports import GrpcPorts, PemPair
+from proconsul.interfaces.xds.stream import ResourceWatch, SharedStreamState, XdsStream
 from proconsul.interfaces.xds.stream_slots import StreamSlots
 from proconsul.runtime.clients import BUSY
 from proconsul.util import defaults
@@ -35,7 +35,7 @@ class XdsConfig:
     binds: Sequence[str] = (f"127.0.0.1:{GRPC_PORT}",)
     tls_binds: Sequence[str] = ()
     """Addresses for TLS. They show `certificate` until `XdsServer.renew` gives another one."""
-    certificate: Certificate | None = None
+    certificate: PemPair | None = None
     streams_max: int = 1000
     acls: bool = False
     """True if ACLs are enabled."""
@@ -49,7 +49,7 @@ class XdsConfig:
 class XdsServer:
     """Serves every proxy of one agent. Needs a running event loop (asyncio's or uvloop's)."""
 
-    def __init__(self, config: XdsConfig, watch: Watch) -> None:
+    def __init__(self, config: XdsConfig, watch: ResourceWatch) -> None:
         self._config = config
         slots = StreamSlots(config.streams_max, acls=config.acls)
         self.shared = SharedStreamState(watch, slots)
@@ -88,7 +88,7 @@ class XdsServer:
             await self.stop()  # noqa: ASYNC120 - if this is cancelled, nobody needs the reason
             raise
 
-    async def renew(self, certificate: Certificate) -> None:
+    async def renew(self, certificate: PemPair) -> None:
         """Shows another certificate to new connections.
 
         Raises `ProconsulError` if gRPC cannot use it, or if an address is no longer free.

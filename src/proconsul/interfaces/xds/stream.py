@@ -21,7 +21,12 @@ from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
 from proconsul.envoy.resources import ResourceSet, encode
 from proconsul.interfaces.xds.requests import decode_request
 from proconsul.interfaces.xds.stream_slots import StreamSlots
-from proconsul.interfaces.xds.subscriptions import DeltaRequest, DeltaResponse, Nack, Subscriptions
+from proconsul.interfaces.xds.subscriptions import (
+    DeltaRequest,
+    DeltaResponse,
+    Subscriptions,
+    XdsNack,
+)
 from proconsul.runtime.clients import client
 from proconsul.runtime.scheduler import FairSemaphore, checkpoint
 from proconsul.runtime.scope import TaskScope
@@ -42,7 +47,7 @@ FEW_NAMES_BYTES = 256 * 1024
 LARGE_MESSAGE_BYTES = 256 * 1024
 _LOGGED_CHARS_MAX = 4096
 
-Watch = Callable[[str, str], AsyncGenerator[ResourceSet, None]]
+ResourceWatch = Callable[[str, str], AsyncGenerator[ResourceSet, None]]
 """Gives the resources of a proxy, by its id and the token that its Envoy shows, whenever they change.
 
 The first set must be complete: an Envoy that reconnects after a restart of the agent would take anything
@@ -54,7 +59,7 @@ is closed when the proxy goes away. For the empty id, it only checks the token a
 class SharedStreamState:
     """The state that all streams of one server share."""
 
-    def __init__(self, watch: Watch, slots: StreamSlots) -> None:
+    def __init__(self, watch: ResourceWatch, slots: StreamSlots) -> None:
         self.watch = watch
         self.slots = slots
         self.first_requests = FairSemaphore(FIRST_REQUESTS_MAX, of_client=FIRST_REQUESTS_OF_CLIENT)
@@ -186,7 +191,7 @@ class XdsStream:
         if size > max(before, FEW_NAMES_BYTES if is_full else NAMES_BYTES_MAX):
             raise WireError(f"the agent has no capacity for subscriptions of {size} bytes")
 
-    def _log_nack(self, refusal: Nack) -> None:
+    def _log_nack(self, refusal: XdsNack) -> None:
         self._shared.refusals += 1
         log.warning(
             "proxy %s refused its configuration and keeps the last good one: %s (%s: %s)",

@@ -31,8 +31,8 @@ from proconsul.envoy.resources import (
     LISTENER,
     ROOTS,
     SENDING_ORDER,
-    Resource,
     ResourceSet,
+    XdsResource,
 )
 from proconsul.interfaces.xds.type_state import TypeState
 from proconsul.util.errors import WireError
@@ -64,12 +64,12 @@ class DeltaResponse(Struct, frozen=True):
 
     type_url: str
     nonce: str
-    resources: tuple[Resource, ...]
+    resources: tuple[XdsResource, ...]
     removed: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Nack:
+class XdsNack:
     """Envoy's NACK: its reason, and what it was about. For the log."""
 
     type_url: str
@@ -106,7 +106,7 @@ class Subscriptions:
         """The bytes of the names that the peer has chosen."""
         return sum(len(url) + state.size for url, state in self._types.items())
 
-    def handle(self, request: DeltaRequest) -> Nack | None:
+    def handle(self, request: DeltaRequest) -> XdsNack | None:
         """Takes a request. Returns what Envoy refused, if the request says so.
 
         Raises `WireError` if the peer exceeds a bound.
@@ -140,7 +140,7 @@ class Subscriptions:
             has_responded=bool(request.initial_versions),
         )
 
-    def _acknowledge(self, state: TypeState, request: DeltaRequest) -> Nack | None:
+    def _acknowledge(self, state: TypeState, request: DeltaRequest) -> XdsNack | None:
         if not state.awaited or request.nonce != state.awaited:
             return None
         (names, removed), state.offered, state.awaited = state.offered, ((), ()), ""
@@ -151,7 +151,7 @@ class Subscriptions:
         state.refused.update(name for name in names if name in state.sent)
         if (middle := len(names) // 2) and len(state.halves) < HALVES_MAX:
             state.halves += (names[middle:], names[:middle])
-        return Nack(request.type_url, request.error, names + removed)
+        return XdsNack(request.type_url, request.error, names + removed)
 
     def get_timer(self) -> float | None:
         """Returns when `poll` has to be called again even if nothing happens."""
@@ -192,7 +192,7 @@ class Subscriptions:
         state.offer(response.nonce, owed, gone)
         return response
 
-    def _expect_endpoints_again(self, clusters: list[Resource], state: TypeState) -> None:
+    def _expect_endpoints_again(self, clusters: list[XdsResource], state: TypeState) -> None:
         """Envoy builds a changed cluster anew, and waits for its endpoints."""
         endpoints = self._types.get(ENDPOINT)
         if endpoints is None:

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate, islice
 
-from proconsul.envoy.resources import Resource
+from proconsul.envoy.resources import XdsResource
 
 WILDCARD = "*"
 RESPONSE_BYTES_MAX = 4 << 20
@@ -29,7 +29,7 @@ class TypeState:
 
     referred: bool
     """Whether these are resources that Envoy drops by itself, with the last reference to them."""
-    target: Mapping[str, Resource]
+    target: Mapping[str, XdsResource]
     """The resources that exist."""
     wildcard: bool = False
     names: set[str] = field(default_factory=set)
@@ -56,7 +56,7 @@ class TypeState:
     size: int = 0
     """The bytes of the names and versions that the peer has chosen."""
 
-    def retarget(self, target: Mapping[str, Resource]) -> None:
+    def retarget(self, target: Mapping[str, XdsResource]) -> None:
         """Sets the resources that exist from now on."""
         old, self.target, self.is_complete = self.target, target, False
         for name in self.missing.keys() & target.keys():
@@ -74,7 +74,7 @@ class TypeState:
         if not self.referred and name not in self.target:
             self.missing[name] = None
 
-    def owed(self) -> list[Resource]:
+    def owed(self) -> list[XdsResource]:
         """Returns new and changed resources."""
         if self.is_complete:
             return []
@@ -86,7 +86,7 @@ class TypeState:
         self.is_complete = not owed
         return owed
 
-    def next_owed(self, *, is_whole: bool) -> list[Resource]:
+    def next_owed(self, *, is_whole: bool) -> list[XdsResource]:
         """Takes the new and changed resources that fit into one response, or all of them if `is_whole`.
 
         Those that have waited longest come first, so that frequent changes of others cannot hold them up.
@@ -99,7 +99,7 @@ class TypeState:
         self.deferred = {resource.name: place for place, resource in enumerate(owed[count:])}
         return owed[:count]
 
-    def next_half(self) -> list[Resource]:
+    def next_half(self) -> list[XdsResource]:
         """Takes the next resources that Envoy may have refused only because of others."""
         target = self.target
         while self.halves:
@@ -155,7 +155,7 @@ class TypeState:
         if name not in self.sent:
             self.missing.pop(name, None)
 
-    def offer(self, nonce: str, resources: Sequence[Resource], removed: Sequence[str]) -> None:
+    def offer(self, nonce: str, resources: Sequence[XdsResource], removed: Sequence[str]) -> None:
         """Notes a response that is being sent."""
         self.awaited, self.has_responded = nonce, True
         self.offered = tuple(resource.name for resource in resources), tuple(removed)

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("proconsul.http")
 
-Handler: TypeAlias = Callable[[Request], Response | Coroutine[Any, Any, Response]]
+RequestHandler: TypeAlias = Callable[[Request], Response | Coroutine[Any, Any, Response]]
 Admit: TypeAlias = Callable[[Request], Response | None]
 """Called after the headers of a request with a body. If it returns a response, the body is refused."""
 

@@ -16,7 +16,7 @@ from functools import partial
 from proconsul.net.http.batching import BatchPolicy, GetBatcher
 from proconsul.net.http.limits import HttpLimits
 from proconsul.net.http.message import Request, Response
-from proconsul.net.http.protocol import Admit, Handler, HttpConnection
+from proconsul.net.http.protocol import Admit, HttpConnection, RequestHandler
 from proconsul.net.http.spool import Spools
 from proconsul.net.http.tls_listener import TlsListener
 from proconsul.runtime.budget import ByteBudget
@@ -42,7 +42,7 @@ class HttpServer:
 
     def __init__(
         self,
-        handler: Handler,
+        handler: RequestHandler,
         *,
         limits: HttpLimits | None = None,
         admit: Admit | None = None,

@@ -18,7 +18,7 @@ from typing import Any, cast
 
 from proconsul.net.stream import StreamError
 from proconsul.net.tcp import TcpStream
-from proconsul.net.tcp_server import Server
+from proconsul.net.tcp_server import TcpServer
 from proconsul.net.tls import TlsStream, server_handshake
 
 log = logging.getLogger("proconsul.http")
@@ -47,7 +47,7 @@ class TlsListener:
         self._pending = Counter[str]()
         """The number of connections whose handshake has not ended, by client."""
         # The HTTP server limits connections itself, and answers with 429 or 503.
-        self.server = Server(self._handle, name="https", max_connections=sys.maxsize)
+        self.server = TcpServer(self._handle, name="https", max_connections=sys.maxsize)
 
     async def _handle(self, tcp: TcpStream) -> None:
         if (tls := await self._handshake(tcp)) is not None:

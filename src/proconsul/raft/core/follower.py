@@ -22,13 +22,15 @@ from proconsul.wire.raft import (
 )
 
 if TYPE_CHECKING:
-    from proconsul.raft.core.state import State
+    from proconsul.raft.core.state import RaftState
 
 HINT_ENTRIES_MAX = 4096
 """How many entries are searched, from the end, for the place where a leader's log may agree."""
 
 
-def append_entries(state: State, token: object, request: AppendEntriesRequest, now: float) -> None:
+def append_entries(
+    state: RaftState, token: object, request: AppendEntriesRequest, now: float
+) -> None:
     """Answers an AppendEntries of the current leader. The caller has already compared the terms."""
     last_log = state.log.last_index
     state.leader_commit = max(state.leader_commit, request.leader_commit)
@@ -45,7 +47,7 @@ def append_entries(state: State, token: object, request: AppendEntriesRequest, n
     state.reply(token, response, durable=durable)
 
 
-def _append(state: State, request: AppendEntriesRequest) -> tuple[bool, bool]:
+def _append(state: RaftState, request: AppendEntriesRequest) -> tuple[bool, bool]:
     """Returns (success, True if the leader may retry immediately)."""
     log = state.log
     prev = request.prev_log_index
@@ -74,7 +76,7 @@ def _append(state: State, request: AppendEntriesRequest) -> tuple[bool, bool]:
     return True, False
 
 
-def _last_agreeable(state: State, request: AppendEntriesRequest) -> int:
+def _last_agreeable(state: RaftState, request: AppendEntriesRequest) -> int:
     """Returns the last index at which this log may agree with the leader's.
 
     hashicorp/raft returns its last index instead, so that the leader goes back through wrong entries one by
@@ -90,7 +92,7 @@ def _last_agreeable(state: State, request: AppendEntriesRequest) -> int:
     return index
 
 
-def _diverges(state: State, request: AppendEntriesRequest) -> bool:
+def _diverges(state: RaftState, request: AppendEntriesRequest) -> bool:
     """Returns True if the leader's log proves that our snapshot belongs to a different history.
 
     Terms never decrease in a log. If the leader shared our snapshot's history, its entries up to the end of
@@ -109,7 +111,7 @@ def _diverges(state: State, request: AppendEntriesRequest) -> bool:
     )
 
 
-def _agrees(state: State, index: int, term: int) -> bool:
+def _agrees(state: RaftState, index: int, term: int) -> bool:
     if index < state.log.snapshot_index:
         return True  # committed, so the leader has the same entry, unless `_diverges`
     try:
@@ -118,7 +120,7 @@ def _agrees(state: State, index: int, term: int) -> bool:
         return False
 
 
-def request_vote(state: State, token: object, request: RequestVoteRequest, now: float) -> bool:
+def request_vote(state: RaftState, token: object, request: RequestVoteRequest, now: float) -> bool:
     """Grants or refuses a vote, and returns which. The caller has already compared the terms."""
     granted = _grant(state, request)
     if granted:
@@ -128,7 +130,7 @@ def request_vote(state: State, token: object, request: RequestVoteRequest, now: 
 
 
 def request_pre_vote(
-    state: State, token: object, request: RequestPreVoteRequest, now: float
+    state: RaftState, token: object, request: RequestPreVoteRequest, now: float
 ) -> None:
     """Answers whether the sender would get this server's vote. Changes nothing.
 
@@ -146,7 +148,7 @@ def request_pre_vote(
     state.reply(token, RequestPreVoteResponse(term, granted, address, server_id))
 
 
-def _grant(state: State, request: RequestVoteRequest) -> bool:
+def _grant(state: RaftState, request: RequestVoteRequest) -> bool:
     hard = state.hard
     if hard.vote_term == request.term and hard.candidate:
         return hard.candidate == request.candidate
@@ -157,7 +159,7 @@ def _grant(state: State, request: RequestVoteRequest) -> bool:
 
 
 def has_other_leader(
-    state: State, request: RequestVoteRequest | RequestPreVoteRequest, now: float
+    state: RaftState, request: RequestVoteRequest | RequestPreVoteRequest, now: float
 ) -> bool:
     """Returns True if a vote must be refused, whatever its term, to protect the present leader.
 
@@ -176,7 +178,7 @@ def has_other_leader(
 
 
 def snapshot_refusal(
-    state: State, request: InstallSnapshotRequest
+    state: RaftState, request: InstallSnapshotRequest
 ) -> InstallSnapshotResponse | None:
     """Returns the refusal of a snapshot from an old term, or None if it should be received."""
     if request.term < state.term:
@@ -184,7 +186,7 @@ def snapshot_refusal(
     return None
 
 
-def become_follower(state: State, term: int, now: float) -> None:
+def become_follower(state: RaftState, term: int, now: float) -> None:
     """Becomes or stays a follower in `term`, which may be later than the present one."""
     was = state.role
     state.set_role(Role.FOLLOWER)

@@ -15,10 +15,10 @@ from proconsul.raft.core.membership import Change, changed, has_vote, quorum, vo
 from proconsul.raft.core.replication import Replication
 from proconsul.raft.core.types import (
     ChangePending,
-    Channel,
     ConfigurationError,
     NotLeader,
     RestoreInProgress,
+    SendMode,
     SnapshotMeta,
     TransferInProgress,
     Transferred,
@@ -29,8 +29,8 @@ from proconsul.wire.raft import Entry, LogType, TimeoutNowRequest, encode_config
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from proconsul.raft.core.state import State
-    from proconsul.wire.raft import Response, Server
+    from proconsul.raft.core.state import RaftState
+    from proconsul.wire.raft import RaftPeer, RaftResponse
 
 
 class _Transfer(Struct):
@@ -46,7 +46,7 @@ class _Transfer(Struct):
 class Leadership:
     """Exists from a won election until this server stops leading."""
 
-    def __init__(self, state: State, now: float) -> None:
+    def __init__(self, state: RaftState, now: float) -> None:
         self._state = state
         self._replication = Replication(state)
         self._deposed = False
@@ -173,7 +173,7 @@ class Leadership:
         """Reports that the local log is durable up to `index`."""
         self._replication.commitment.match(self._state.local_id, index)
 
-    def response(self, rid: int, response: Response | None, now: float) -> None:
+    def response(self, rid: int, response: RaftResponse | None, now: float) -> None:
         """Handles a follower's response. None is an empty response, which counts as a failure."""
         if response is None:
             self.failed(rid, now)
@@ -256,7 +256,7 @@ class Leadership:
         """Returns when the lease ends unless a quorum answers; infinity if this server is the quorum."""
         state, progress = self._state, self._replication.progress
         needed = quorum(state.members.latest)
-        others: list[Server] = []
+        others: list[RaftPeer] = []
         for server in voters(state.members.latest):
             if server.id == state.local_id:
                 needed -= 1
@@ -294,7 +294,7 @@ class Leadership:
         if progress is None:
             self._end_transfer("cannot find peer")
         elif progress.match >= state.log.last_index:
-            transfer.rid = state.send(progress.server, TimeoutNowRequest(), Channel.DIRECT)
+            transfer.rid = state.send(progress.server, TimeoutNowRequest(), SendMode.DIRECT)
 
     def _end_transfer(self, error: str) -> None:
         if self._transfer is not None:
@@ -302,6 +302,6 @@ class Leadership:
             self._transfer = None
 
 
-def not_leader(state: State) -> NotLeader:
+def not_leader(state: RaftState) -> NotLeader:
     """Returns the error for a call that only a leader can answer."""
     return NotLeader(state.leader)

@@ -1,4 +1,4 @@
-"""The Raft machine without I/O. Inputs carry the time, and each step produces one `Output`.
+"""The Raft machine without I/O. Inputs carry the time, and each step produces one `RaftOutput`.
 
     follower --timeout, pre-vote won--> candidate --majority--> leader
        ^  ^------- later term, or a leader is heard -------'       |
@@ -18,8 +18,8 @@ from proconsul.raft.core import follower
 from proconsul.raft.core.leader import Leadership, not_leader
 from proconsul.raft.core.membership import Change, check, has_vote, quorum, voters
 from proconsul.raft.core.pre_vote import PreVote
-from proconsul.raft.core.state import State
-from proconsul.raft.core.types import Channel, ConfigurationError, HardState, Role, RoleChanged
+from proconsul.raft.core.state import RaftState
+from proconsul.raft.core.types import ConfigurationError, HardState, Role, RoleChanged, SendMode
 from proconsul.wire.raft import (
     PROTOCOL_VERSION,
     UNSUPPORTED_PROTOCOL,
@@ -42,9 +42,9 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from proconsul.raft.core.log import Log
-    from proconsul.raft.core.types import Config, Output, SnapshotMeta
+    from proconsul.raft.core.types import Config, RaftOutput, SnapshotMeta
     from proconsul.util.clock import Rng
-    from proconsul.wire.raft import Request, Response
+    from proconsul.wire.raft import RaftRequest, RaftResponse
 
 ORPHANED_FRACTION = 0.1
 """After the leader's death, followers begin elections one after the other, at this fraction of the heartbeat
@@ -82,7 +82,7 @@ class Raft:
         snapshot: SnapshotMeta | None,
         rng: Rng,
     ) -> None:
-        self.state = State(config, local_id, local_address, log, hard, snapshot, rng)
+        self.state = RaftState(config, local_id, local_address, log, hard, snapshot, rng)
         self._candidacy: _Candidacy | None = None
         self._leadership: Leadership | None = None
         self._installing = 0
@@ -126,7 +126,7 @@ class Raft:
     def propose(self, items: Sequence[tuple[LogType, bytes]], now: float) -> int:
         """Appends entries. Returns the index of the first. Raises `NotLeader` or `TransferInProgress`.
 
-        They are committed when `Output.commit_index` reaches them while the term is still the same.
+        They are committed when `RaftOutput.commit_index` reaches them while the term is still the same.
         """
         index = self._leader().propose(items, now)
         self._settle(now)
@@ -187,7 +187,7 @@ class Raft:
     # -- requests from other servers
 
     def request(
-        self, token: object, request: Request, now: float, *, electable: bool = True
+        self, token: object, request: RaftRequest, now: float, *, electable: bool = True
     ) -> None:
         """Handles a request. Its response is a `Reply` with the same `token`.
 
@@ -336,7 +336,7 @@ class Raft:
 
     # -- responses, time and durability
 
-    def response(self, rid: int, response: Response | None, now: float) -> None:
+    def response(self, rid: int, response: RaftResponse | None, now: float) -> None:
         """Handles the response to a `Send`. A response with an impossible term counts as none."""
         if (
             response is not None
@@ -418,7 +418,7 @@ class Raft:
                 self._campaign(now, transfer=self._orphaned)
         self._settle(now)
 
-    def take_output(self) -> Output | None:
+    def take_output(self) -> RaftOutput | None:
         """Returns this step's output; None if there is nothing to do."""
         return self.state.take_output()
 
@@ -449,7 +449,7 @@ class Raft:
         )
         for server in voters(state.members.latest):
             if server.id != state.local_id:
-                rid = state.send(server, request, Channel.DIRECT, durable=True)
+                rid = state.send(server, request, SendMode.DIRECT, durable=True)
                 candidacy.calls[rid] = server.id
 
     def _enter_candidacy(self) -> None:

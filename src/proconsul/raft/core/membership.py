@@ -17,7 +17,7 @@ from proconsul.wire.raft import (
     Configuration,
     Entry,
     LogType,
-    Server,
+    RaftPeer,
     Suffrage,
     decode_configuration,
     decode_peers,
@@ -33,7 +33,7 @@ class Change(Enum):
     REMOVE_SERVER = auto()
 
 
-class Membership(Struct):
+class RaftMembership(Struct):
     """The latest configuration in the log, and the latest committed one."""
 
     committed: Configuration = field(default_factory=Configuration)
@@ -79,7 +79,7 @@ def of_entry(entry: Entry) -> Configuration | None:
     return None
 
 
-def voters(configuration: Configuration) -> list[Server]:
+def voters(configuration: Configuration) -> list[RaftPeer]:
     """Returns the servers whose votes and match indexes count."""
     return [server for server in configuration.servers if server.suffrage is Suffrage.VOTER]
 
@@ -121,14 +121,14 @@ def changed(
     at = next((i for i, server in enumerate(servers) if server.id == server_id), None)
     match change:
         case Change.ADD_VOTER:
-            new = Server(Suffrage.VOTER, server_id, address)
+            new = RaftPeer(Suffrage.VOTER, server_id, address)
             if at is None:
                 servers.append(new)
             else:
                 servers[at] = new
         case Change.ADD_NONVOTER:
             if at is None:
-                servers.append(Server(Suffrage.NONVOTER, server_id, address))
+                servers.append(RaftPeer(Suffrage.NONVOTER, server_id, address))
             else:
                 servers[at] = replace(servers[at], address=address)
         case Change.DEMOTE_VOTER:

@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from proconsul.raft.core.membership import quorum, voters
-from proconsul.raft.core.types import Channel
+from proconsul.raft.core.types import SendMode
 from proconsul.wire.raft import (
     RequestPreVoteRequest,
     RequestPreVoteResponse,
@@ -22,8 +22,8 @@ from proconsul.wire.raft import (
 )
 
 if TYPE_CHECKING:
-    from proconsul.raft.core.state import State
-    from proconsul.wire.raft import Response
+    from proconsul.raft.core.state import RaftState
+    from proconsul.wire.raft import RaftResponse
 
 REFUSAL_FRACTION = 0.1
 """A fraction of the heartbeat timeout. Refusals may arrive within this time, before agreement is assumed."""
@@ -41,7 +41,7 @@ def liveness_probe(request: RequestPreVoteRequest) -> RequestVoteRequest:
 class PreVote:
     """One round of pre-vote requests to all other voters."""
 
-    def __init__(self, state: State, now: float, *, presuming: bool, leader_gone: bool) -> None:
+    def __init__(self, state: RaftState, now: float, *, presuming: bool, leader_gone: bool) -> None:
         """Sends the requests.
 
         `presuming`: servers that do not know pre-votes count as agreeing if nobody refuses.
@@ -63,12 +63,12 @@ class PreVote:
         )  # fmt: skip
         for server in voters(state.members.latest):
             if server.id != state.local_id:
-                self._voters[state.send(server, request, Channel.DIRECT)] = server.id
+                self._voters[state.send(server, request, SendMode.DIRECT)] = server.id
         self._awaited = set(self._voters.values())
         """Voters that may still refuse."""
         self._refusal_deadline = now + REFUSAL_FRACTION * state.config.heartbeat_timeout_s
 
-    def response(self, rid: int, response: Response) -> int:
+    def response(self, rid: int, response: RaftResponse) -> int:
         """Counts a response. Returns the voter's term if it is later than our election's, otherwise 0."""
         voter = self._voters.get(rid)
         if voter is None:

@@ -10,7 +10,7 @@ from msgspec import Struct, field
 from proconsul.raft.core.membership import voters
 
 if TYPE_CHECKING:
-    from proconsul.wire.raft import Configuration, Server
+    from proconsul.wire.raft import Configuration, RaftPeer
 
 BACKOFF_S_MIN = 0.01
 BACKOFF_S_MAX = 2.0
@@ -31,7 +31,7 @@ class Flow(Enum):
 class Progress(Struct):
     """One follower during one term of leadership. Invariant: `match < next`."""
 
-    server: Server
+    server: RaftPeer
     next: int
     last_contact: float
     heartbeat_at: float

@@ -13,12 +13,12 @@ from msgspec import Struct
 
 from proconsul.raft.core.log import Compacted
 from proconsul.raft.core.progress import Commitment, Flow, Progress
-from proconsul.raft.core.types import Channel
+from proconsul.raft.core.types import SendMode
 from proconsul.wire.raft import AppendEntriesRequest, AppendEntriesResponse
 
 if TYPE_CHECKING:
-    from proconsul.raft.core.state import State
-    from proconsul.wire.raft import Response
+    from proconsul.raft.core.state import RaftState
+    from proconsul.wire.raft import RaftResponse
 
 REFUSALS_MAX = 4
 """A follower that refused this many appends gets a snapshot, if there is one that goes beyond its log."""
@@ -55,7 +55,7 @@ class _Call(Struct, frozen=True):
 class Replication:
     """All followers during one term of leadership."""
 
-    def __init__(self, state: State) -> None:
+    def __init__(self, state: RaftState) -> None:
         self._state = state
         self.later_term = 0
         """A later term that a follower reported, or 0."""
@@ -110,7 +110,7 @@ class Replication:
 
     # -- responses
 
-    def response(self, rid: int, response: Response | None, now: float) -> None:
+    def response(self, rid: int, response: RaftResponse | None, now: float) -> None:
         """Handles a follower's response. None is an empty response, which counts as a failure."""
         call = self._calls.get(rid)
         if response is None or call is None:
@@ -277,7 +277,7 @@ class Replication:
         request = AppendEntriesRequest(
             state.term, state.candidate_name, prev, prev_term, entries, state.commit_index
         )
-        rid = state.send(progress.server, request, Channel.PIPELINE)
+        rid = state.send(progress.server, request, SendMode.PIPELINE)
         self._calls[rid] = _Call(progress, progress.epoch, True, request, self.verification)
         progress.inflight += 1
         if progress.flow is Flow.PIPELINE:
@@ -290,7 +290,7 @@ class Replication:
         progress.restart(progress.next)
         progress.flow = Flow.SNAPSHOT
         progress.commit_at = None
-        rid = self._state.send(progress.server, None, Channel.SNAPSHOT)
+        rid = self._state.send(progress.server, None, SendMode.SNAPSHOT)
         self._calls[rid] = _Call(progress, progress.epoch, True, None, 0)
 
     def _heartbeat(self, progress: Progress, now: float) -> None:
@@ -298,7 +298,7 @@ class Replication:
             return
         state = self._state
         request = AppendEntriesRequest(state.term, state.candidate_name)
-        rid = state.send(progress.server, request, Channel.DIRECT)
+        rid = state.send(progress.server, request, SendMode.DIRECT)
         self._calls[rid] = _Call(progress, progress.epoch, False, request, self.verification)
         progress.heartbeats += 1
         self._plan_heartbeat(progress, now)

@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING
 
-from proconsul.raft.core.membership import Membership
+from proconsul.raft.core.membership import RaftMembership
 from proconsul.raft.core.types import (
-    Channel,
     Config,
     Diverged,
     HardState,
     LeaderChanged,
-    Output,
+    RaftOutput,
     Reply,
     Role,
     RoleChanged,
     Send,
+    SendMode,
     SnapshotMeta,
 )
 from proconsul.wire.raft import Configuration
@@ -26,10 +26,10 @@ if TYPE_CHECKING:
 
     from proconsul.raft.core.log import Log
     from proconsul.util.clock import Rng
-    from proconsul.wire.raft import Entry, Request, Response, Server
+    from proconsul.wire.raft import Entry, RaftPeer, RaftRequest, RaftResponse
 
 
-class State:
+class RaftState:
     """Term, vote, log, members and role, and the output of the present step."""
 
     def __init__(
@@ -47,7 +47,7 @@ class State:
         self.candidate_name = local_address.encode()
         """This server's name in requests. As in hashicorp/raft, it is the address."""
         self.log, self.hard = log, hard
-        self.members = Membership()
+        self.members = RaftMembership()
         self.role = Role.FOLLOWER
         self.leader: tuple[str, str] | None = None
         self.commit_index = log.snapshot_index
@@ -55,7 +55,7 @@ class State:
         """The highest commit index that a leader has sent since the start. Our log may end earlier."""
         self.last_contact: float | None = None
         self.election_at: float | None = None
-        self.out = Output(1)
+        self.out = RaftOutput(1)
         self._unsynced: deque[list[int]] = deque()
         """[seq, last log index] of outputs that are not durable yet."""
         self._rid = 0
@@ -180,7 +180,12 @@ class State:
         return self.members.commit(index)
 
     def send(
-        self, server: Server, request: Request | None, channel: Channel, *, durable: bool = False
+        self,
+        server: RaftPeer,
+        request: RaftRequest | None,
+        channel: SendMode,
+        *,
+        durable: bool = False,
     ) -> int:
         """Queues a request. With `durable`, it leaves only after this output is durable."""
         rid = self.next_rid()
@@ -189,21 +194,26 @@ class State:
         return rid
 
     def reply(
-        self, token: object, response: Response | None, error: str = "", *, durable: bool = False
+        self,
+        token: object,
+        response: RaftResponse | None,
+        error: str = "",
+        *,
+        durable: bool = False,
     ) -> None:
         """Queues a response. With `durable`, it leaves only after all earlier changes are durable."""
         reply = Reply(token, response, error)
         wait = durable and (self.out.writes or self._unsynced)
         (self.out.send_durable if wait else self.out.send).append(reply)
 
-    def take_output(self) -> Output | None:
+    def take_output(self) -> RaftOutput | None:
         """Returns this step's output; None if there is nothing to do."""
         out = self.out
         if out.writes or out.send_durable:
             self._unsynced.append([out.seq, self.log.last_index])
         elif not (out.send or out.commit_index or out.events):
             return None
-        self.out = Output(out.seq + 1)
+        self.out = RaftOutput(out.seq + 1)
         return out
 
     def synced(self, seq: int) -> int:

@@ -1,6 +1,6 @@
 """Inputs and outputs of the Raft machine.
 
-Each step produces one `Output`, which says what must be durable before which messages may leave. It is
+Each step produces one `RaftOutput`, which says what must be durable before which messages may leave. It is
 modelled on etcd-io/raft's `Ready`.
 """
 
@@ -15,7 +15,7 @@ from proconsul.util import defaults
 from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
-    from proconsul.wire.raft import Configuration, Entry, Request, Response
+    from proconsul.wire.raft import Configuration, Entry, RaftRequest, RaftResponse
 
 
 class RaftError(ProconsulError):
@@ -127,7 +127,7 @@ class SnapshotMeta(Struct, frozen=True):
     configuration_index: int
 
 
-class Channel(Enum):
+class SendMode(Enum):
     """How a request is sent. PIPELINE keeps the order, and DIRECT requests overtake others."""
 
     PIPELINE = 0
@@ -145,15 +145,15 @@ class Send(Struct, frozen=True):
     rid: int
     server_id: str
     address: str
-    request: Request | None
-    channel: Channel
+    request: RaftRequest | None
+    channel: SendMode
 
 
 class Reply(Struct, frozen=True):
     """The response to a request from another server, which was handed in with this token."""
 
     token: object
-    response: Response | None
+    response: RaftResponse | None
     error: str = ""
 
 
@@ -198,10 +198,10 @@ class Diverged(Struct, frozen=True):
     term: int
 
 
-Event = Verified | Transferred | RoleChanged | LeaderChanged | Diverged
+RaftEvent = Verified | Transferred | RoleChanged | LeaderChanged | Diverged
 
 
-class Output(Struct):
+class RaftOutput(Struct):
     """The results of one step. Handle them in this order:
 
     1. `send` may leave immediately, at the same time as step 2.
@@ -223,7 +223,7 @@ class Output(Struct):
     send: list[Send | Reply] = field(default_factory=list)
     send_durable: list[Send | Reply] = field(default_factory=list)
     commit_index: int = 0
-    events: list[Event] = field(default_factory=list)
+    events: list[RaftEvent] = field(default_factory=list)
 
     @property
     def writes(self) -> bool:

@@ -85,7 +85,7 @@ class SessionFailed(Struct, frozen=True):
     reason: str
 
 
-Event = (
+YamuxEvent = (
     StreamOffered
     | StreamData
     | StreamEnded
@@ -116,7 +116,7 @@ class _Stream(Struct):
 DROPPED_BYTES_MAX = 64 << 20
 
 
-class Session:
+class SessionCore:
     """One side of a session. `client` is the side that opened the connection, with odd stream IDs."""
 
     def __init__(self, config: YamuxConfig, *, client: bool, now: float) -> None:
@@ -136,7 +136,7 @@ class Session:
         self.behind = False
         """True if there are frames that `receive` has not handled yet. Call it again with b""."""
         self._out: list[bytes] = []
-        self._events: list[Event] = []
+        self._events: list[YamuxEvent] = []
         self._ping_value = 0
         self._ping_sent_at: float | None = None
         self._ping_deadline: float | None = None
@@ -257,7 +257,7 @@ class Session:
 
     # -- called by the driver
 
-    def receive(self, data: bytes, now: float) -> list[Event]:
+    def receive(self, data: bytes, now: float) -> list[YamuxEvent]:
         """Handles bytes from the connection and returns events. If `behind`, call it again with b""."""
         if self.failure is not None:
             return []
@@ -268,7 +268,7 @@ class Session:
             self._fail(str(error))
         return self._take_events()
 
-    def connection_lost(self, reason: str) -> list[Event]:
+    def connection_lost(self, reason: str) -> list[YamuxEvent]:
         """Ends the session, because its connection has ended."""
         self._fail(reason)
         return self._take_events()
@@ -279,7 +279,7 @@ class Session:
             return self._ping_deadline
         return self._next_keepalive
 
-    def handle_timer(self, now: float) -> list[Event]:
+    def handle_timer(self, now: float) -> list[YamuxEvent]:
         """Sends a keepalive ping, or ends the session if the last one was not answered."""
         if self.failure is None:
             if self._ping_deadline is not None and now >= self._ping_deadline:
@@ -330,7 +330,7 @@ class Session:
             self._handle(header, now)
         self._input, self._handled = (buffer, offset) if self.behind else (buffer[offset:], 0)
 
-    def _handle(self, header: wire.Header, now: float) -> None:
+    def _handle(self, header: wire.FrameHeader, now: float) -> None:
         if header.kind == wire.DATA:
             self._flags(header)
             stream = self._streams.get(header.stream_id)
@@ -355,7 +355,7 @@ class Session:
         else:
             self._handle_go_away(header.length)
 
-    def _flags(self, header: wire.Header) -> None:
+    def _flags(self, header: wire.FrameHeader) -> None:
         flags, stream_id = header.flags, header.stream_id
         if not flags:
             return
@@ -424,7 +424,7 @@ class Session:
         if stream.fin_received and not self._data_left:
             self._finish(stream_id, stream)
 
-    def _handle_ping(self, header: wire.Header, now: float) -> None:
+    def _handle_ping(self, header: wire.FrameHeader, now: float) -> None:
         if header.flags & wire.SYN:
             self._frame(wire.PING, wire.ACK, 0, header.length)
         elif self._ping_sent_at is not None and header.length == self._ping_value:
@@ -465,6 +465,6 @@ class Session:
             self._streams.clear()
             self._events.append(SessionFailed(reason))
 
-    def _take_events(self) -> list[Event]:
+    def _take_events(self) -> list[YamuxEvent]:
         events, self._events = self._events, []
         return events

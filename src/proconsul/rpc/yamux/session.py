@@ -15,10 +15,9 @@ from typing import NamedTuple
 from proconsul.net.buffer import StreamError, WaiterSet
 from proconsul.net.stream import Holder, PeerInfo, PushStream, hold_unfinished
 from proconsul.rpc.yamux.core import (
-    Event,
     RemoteGoAway,
-    Session,
     SessionClosedError,
+    SessionCore,
     SessionFailed,
     StreamData,
     StreamEnded,
@@ -26,6 +25,7 @@ from proconsul.rpc.yamux.core import (
     StreamReset,
     WindowOpened,
     YamuxConfig,
+    YamuxEvent,
 )
 from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.runtime.batch_window import BatchWindow
@@ -78,7 +78,7 @@ class YamuxSession:
         self._overloaded = self._catching_up = self._reading_paused = False
         self._loop = asyncio.get_running_loop()
         self.lower = stream
-        self.core = Session(YamuxConfig(), client=client, now=self._loop.time())
+        self.core = SessionCore(YamuxConfig(), client=client, now=self._loop.time())
         self._streams: dict[int, YamuxStream] = {}
         self._on_stream = on_stream
         self._can_open = WaiterSet()
@@ -297,7 +297,7 @@ class YamuxSession:
             self._flush_scheduled = False
             self.flush()
 
-    def _handle(self, events: list[Event]) -> None:
+    def _handle(self, events: list[YamuxEvent]) -> None:
         streams = self._streams
         for event in events:
             match event:

@@ -28,7 +28,7 @@ RESET_FILE = "acl-bootstrap-reset"
 _NUMBER = re.compile(rb"\s*\+?(\d{1,20})")
 
 
-class Bootstrap:
+class AclBootstrap:
     """Makes the first token."""
 
     def __init__(self, system: AclSystem) -> None:
@@ -95,7 +95,7 @@ def _read(reset_file: Path) -> int:
 
 
 def endpoints(system: AclSystem) -> list[Endpoint]:
-    handler = Bootstrap(system).bootstrap
+    handler = AclBootstrap(system).bootstrap
     return [
         Endpoint(
             methods.ACL_BOOTSTRAP_TOKENS,

@@ -33,7 +33,7 @@ class ReplicationError(ProconsulError):
     """A round failed; the message says what of it."""
 
 
-class Kind(Protocol):
+class ReplicatedKind(Protocol):
     """One kind of ACLs."""
 
     noun: str
@@ -79,7 +79,7 @@ class Kind(Protocol):
     def upsert(self, rows: Sequence[Any]) -> tuple[MessageType, Any]: ...
 
 
-class Policies:
+class ReplicatedPolicies:
     noun, plural = "policy", "policies"
 
     def __init__(self, context: ServerContext) -> None:
@@ -127,7 +127,7 @@ class Policies:
         return MessageType.ACL_POLICY_SET, r.ACLPolicyBatchSetRequest(list(rows))
 
 
-class Roles:
+class ReplicatedRoles:
     """The list of roles is complete, so `whole` asks nobody."""
 
     noun, plural = "role", "roles"
@@ -171,7 +171,7 @@ class Roles:
         return MessageType.ACL_ROLE_SET, command
 
 
-class Tokens:
+class ReplicatedTokens:
     """Global tokens only, since local ones belong to their datacenter.
 
     The replication token must have `acl:write`, or the secrets would come hidden.

@@ -19,9 +19,15 @@ from proconsul.domain.acl.requests import ACLReplicationStatus
 from proconsul.domain.base import encode
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.federation import ZERO_TIME, raw_time
-from proconsul.federation.replicator import Progress, RateLimits, Replicator
+from proconsul.federation.replicator import RateLimits, Replicator, RoundProgress
 from proconsul.runtime.scheduler import run_steps
-from proconsul.server.acl.replicated import Kind, Policies, ReplicationError, Roles, Tokens
+from proconsul.server.acl.replicated import (
+    ReplicatedKind,
+    ReplicatedPolicies,
+    ReplicatedRoles,
+    ReplicatedTokens,
+    ReplicationError,
+)
 from proconsul.server.context import ServerContext
 from proconsul.telemetry.timing import timed
 from proconsul.util.errors import ProconsulError
@@ -42,7 +48,7 @@ class Difference(NamedTuple):
     upserts: list[str]
 
 
-class Changes(NamedTuple):
+class AclChanges(NamedTuple):
     """The ids to delete, and the complete rows to write."""
 
     deletes: list[str]
@@ -83,14 +89,14 @@ def batches(rows: Sequence[S], size: Callable[[S], int]) -> Iterator[Sequence[S]
 class AclReplica:
     """The `Replica` of one kind of ACLs."""
 
-    def __init__(self, context: ServerContext, kind: Kind) -> None:
+    def __init__(self, context: ServerContext, kind: ReplicatedKind) -> None:
         self._context, self._kind = context, kind
 
     def _timed(self, what: str) -> AbstractContextManager[None]:
         name = f"consul.leader.replication.acl.{self._kind.noun}.{what}"
         return timed(self._context.metrics, name)
 
-    async def fetch(self, min_index: int, token: str) -> tuple[int, Changes]:
+    async def fetch(self, min_index: int, token: str) -> tuple[int, AclChanges]:
         """Returns the primary's index and what differs. Its lists are denied rather than filtered."""
         kind = self._kind
         if not token:
@@ -108,14 +114,14 @@ class AclReplica:
                 missing = set(todo.upserts).difference(map(kind.key, updates))
                 if missing.intersection(map(kind.key, (await kind.listed(0, token))[1])):
                     raise ProconsulError("the primary lists rows that it did not return")
-        return index, Changes(todo.deletes + kind.superseded(updates), updates)
+        return index, AclChanges(todo.deletes + kind.superseded(updates), updates)
 
-    async def commit(self, rows: Changes, _last_index: int, progress: Progress) -> None:
+    async def commit(self, rows: AclChanges, _last_index: int, progress: RoundProgress) -> None:
         """Deletions first, then what is new or differs."""
         with self._timed("apply"):
             await self._commit(rows, progress)
 
-    async def _commit(self, todo: Changes, progress: Progress) -> None:
+    async def _commit(self, todo: AclChanges, progress: RoundProgress) -> None:
         kind = self._kind
         updates = todo.updates
         progress.begin(len(todo.deletes) + len(updates))
@@ -156,9 +162,9 @@ class AclReplication:
     ) -> None:
         self._primary_datacenter = context.config.identity.primary_datacenter
         self._with_tokens = context.config.acl.token_replication
-        kinds: list[Kind] = [Policies(context), Roles(context)]
+        kinds: list[ReplicatedKind] = [ReplicatedPolicies(context), ReplicatedRoles(context)]
         if self._with_tokens:
-            kinds.append(Tokens(context))
+            kinds.append(ReplicatedTokens(context))
         self.loops = {
             kind.noun: Replicator(
                 f"acl.{kind.noun}",

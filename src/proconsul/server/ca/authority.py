@@ -21,7 +21,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.spiffe import SigningId
 from proconsul.runtime.workers import load
 from proconsul.server.ca.limits import SigningLimits
-from proconsul.server.ca.provider import PROVIDER, CaError, Provider, root_row
+from proconsul.server.ca.provider import PROVIDER, CaError, CaProvider, root_row
 from proconsul.server.context import ServerContext
 from proconsul.state.errors import StateError
 from proconsul.util.errors import ProconsulError
@@ -60,13 +60,13 @@ class CertificateAuthority:
         """The current settings; None before there are any."""
         return self.context.store.connect.config().value
 
-    def provider(self, config: ca.CAConfiguration | None = None) -> Provider:
+    def provider(self, config: ca.CAConfiguration | None = None) -> CaProvider:
         """Returns the provider for `config` or, without it, for the current settings. Raises `CaError`."""
         config = config or self.config
         if config is None:
             raise CaError(NO_PROVIDER)
         settings = ca_config.parse_lenient(config.config)
-        return Provider(self.context, settings, SigningId(config.cluster_id), self.is_primary)
+        return CaProvider(self.context, settings, SigningId(config.cluster_id), self.is_primary)
 
     def active_root(self) -> ca.CARoot:
         """Returns the root that signs. Raises `CaError` if there is none yet."""
@@ -135,7 +135,7 @@ class CertificateAuthority:
                 settings = ca_config.parse(config.config)
             except ProconsulError as error:
                 raise CaError(f"error configuring provider: {error}") from error
-            new = Provider(self.context, settings, SigningId(config.cluster_id), self.is_primary)
+            new = CaProvider(self.context, settings, SigningId(config.cluster_id), self.is_primary)
             if not self.is_primary:
                 # a secondary does not use this key, but a primary restored from this state will
                 if settings.private_key:
@@ -147,7 +147,7 @@ class CertificateAuthority:
             await self._change(config, new, old)
 
     async def _change(
-        self, config: ca.CAConfiguration, new: Provider, old: ca.CAConfiguration
+        self, config: ca.CAConfiguration, new: CaProvider, old: ca.CAConfiguration
     ) -> None:
         await load("proconsul.pki.ca")
         from proconsul.pki.certificates import CertificateError
@@ -177,7 +177,11 @@ class CertificateAuthority:
         return any(root.root_cert.strip() == root_pem.strip() for root in roots)
 
     async def _rotate(
-        self, config: ca.CAConfiguration, root: ca.CARoot, before: Provider, old: ca.CAConfiguration
+        self,
+        config: ca.CAConfiguration,
+        root: ca.CARoot,
+        before: CaProvider,
+        old: ca.CAConfiguration,
     ) -> None:
         if before.config.disable_cross_signing:
             if not config.force_without_cross_signing:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from proconsul.domain import connect as ca
 from proconsul.domain import options as o
 from proconsul.domain.errors import CONNECT_DISABLED, PermissionDeniedError
-from proconsul.domain.spiffe import ServiceId
+from proconsul.domain.spiffe import SpiffeServiceId
 from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
@@ -87,7 +87,7 @@ class ConnectCa:
         if not authorizer.writes_anything():  # before the work of reading the request
             raise PermissionDeniedError
         identity = await self._signer.identify(request.csr)
-        if isinstance(identity, ServiceId):
+        if isinstance(identity, SpiffeServiceId):
             allowed = authorizer.service_write(identity.service)
         else:
             allowed = authorizer.node_write(identity.agent)
@@ -111,7 +111,7 @@ def trust_domain(cluster_id: str) -> str:
     return f"{cluster_id}.consul" if cluster_id else ""
 
 
-class AutoEncrypt:
+class AutoEncryptEndpoints:
     """Gives agents their first certificate. Every server answers, and lets the leader sign."""
 
     def __init__(self, context: ServerContext, tls: TlsContexts | None) -> None:
@@ -151,7 +151,7 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
         Endpoint(methods.CONNECT_CA_CONFIGURATION_SET, Cost.WRITE, ca.set_configuration),
         Endpoint(methods.CONNECT_CA_SIGN, Cost.SIGNING, ca.sign),
         Endpoint(methods.CONNECT_CA_SIGN_INTERMEDIATE, Cost.SIGNING, ca.sign_intermediate),
-        Endpoint(methods.AUTO_ENCRYPT_SIGN, Cost.SIGNING, AutoEncrypt(context, tls).sign),
+        Endpoint(methods.AUTO_ENCRYPT_SIGN, Cost.SIGNING, AutoEncryptEndpoints(context, tls).sign),
     ]
     if not context.config.connect_enabled:
         return Subsystem(endpoints)

@@ -38,7 +38,7 @@ class CaError(DomainError):
     """The CA cannot do what was asked. Messages that Consul has, too, are the same."""
 
 
-class Provider(Struct, frozen=True):
+class CaProvider(Struct, frozen=True):
     """The provider for one configuration. `trust` is the trust domain of the mesh."""
 
     context: ServerContext

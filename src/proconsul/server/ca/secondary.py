@@ -18,10 +18,10 @@ from msgspec.structs import replace
 from proconsul.domain import connect as ca
 from proconsul.domain.federation import raw_time
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.replicator import Progress, RateLimits, Replicator
+from proconsul.federation.replicator import RateLimits, Replicator, RoundProgress
 from proconsul.rpc import methods
 from proconsul.server.ca.authority import CertificateAuthority
-from proconsul.server.ca.provider import CaError, Provider
+from proconsul.server.ca.provider import CaError, CaProvider
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.connect.ca")
@@ -64,7 +64,9 @@ class SecondaryCa:
             raise CaError(f"primary datacenter {self._primary} has no CA roots yet")
         return max(response.index, 1), response
 
-    async def commit(self, rows: ca.IndexedCARoots, _last_index: int, _progress: Progress) -> None:
+    async def commit(
+        self, rows: ca.IndexedCARoots, _last_index: int, _progress: RoundProgress
+    ) -> None:
         """Adopts roots that come from the known primary."""
         self._seen = rows
         await self.adopt(rows)
@@ -143,7 +145,9 @@ class SecondaryCa:
         return config
 
     @staticmethod
-    def _needs_intermediate(provider: Provider, active: ca.CARoot, known: ca.CARoot | None) -> bool:
+    def _needs_intermediate(
+        provider: CaProvider, active: ca.CARoot, known: ca.CARoot | None
+    ) -> bool:
         own = provider.signing_pem.strip()
         if not own or known is None or known.id != active.id:
             return True
@@ -152,14 +156,14 @@ class SecondaryCa:
         return own not in {pem.strip() for pem in known.intermediate_certs or ()}
 
     async def _asked(
-        self, provider: Provider, root_pem: str
+        self, provider: CaProvider, root_pem: str
     ) -> tuple[_Intermediate | None, Exception | None]:
         try:
             return await self._signed(provider, root_pem), None
         except (ProconsulError, TimeoutError) as error:
             return None, error
 
-    async def _signed(self, provider: Provider, root_pem: str) -> _Intermediate:
+    async def _signed(self, provider: CaProvider, root_pem: str) -> _Intermediate:
         """Creates a key, and gets a certificate for it from the primary."""
         key_pem, request = await asyncio.to_thread(_request, provider)
         token = self._context.config.replication_token()
@@ -179,7 +183,7 @@ class SecondaryCa:
 
     async def _keep(
         self,
-        provider: Provider,
+        provider: CaProvider,
         root: ca.CARoot,
         signed: _Intermediate,
         response: ca.IndexedCARoots | None,
@@ -250,7 +254,7 @@ def _active(response: ca.IndexedCARoots) -> ca.CARoot:
     raise CaError("primary datacenter does not have an active root CA for Connect")
 
 
-def _request(provider: Provider) -> tuple[str, str]:
+def _request(provider: CaProvider) -> tuple[str, str]:
     from proconsul.domain.spiffe import authority_common_name
     from proconsul.pki.ca import authority_request
     from proconsul.pki.certificates import key_pem_of

@@ -16,7 +16,7 @@ from proconsul.domain.config_entries.kinds import IngressGatewayConfigEntry
 from proconsul.domain.federation import raw_time
 from proconsul.domain.gateways import services_behind
 from proconsul.domain.messages import MessageType
-from proconsul.domain.spiffe import NAMES_MAX, AgentId, ServiceId, leaf_dns_name
+from proconsul.domain.spiffe import NAMES_MAX, AgentId, SpiffeServiceId, leaf_dns_name
 from proconsul.runtime.workers import compute
 from proconsul.server.ca.authority import CertificateAuthority
 from proconsul.server.ca.provider import CaError
@@ -36,12 +36,12 @@ class LeafSigner:
         identity = authority.context.config.identity
         self._datacenter, self._domain = identity.datacenter, identity.domain.rstrip(".").lower()
 
-    async def identify(self, request_pem: str) -> ServiceId | AgentId:
+    async def identify(self, request_pem: str) -> SpiffeServiceId | AgentId:
         """Returns the identity that a request asks for. Raises `ProconsulError` with Consul's messages."""
         found, _ = await self._read(request_pem)
         return found
 
-    async def _read(self, request_pem: str) -> tuple[ServiceId | AgentId, RequestedNames]:
+    async def _read(self, request_pem: str) -> tuple[SpiffeServiceId | AgentId, RequestedNames]:
         """Returns the identity and the names that a request asks for. Raises `CaError`."""
 
         def read() -> RequestedNames:
@@ -55,9 +55,9 @@ class LeafSigner:
             # Consul checked only the first one, and signed all of them (CVE-2022-40716)
             raise CaError(f"CSR SAN contains an invalid number of URIs: {len(names.uris)}")
         found = spiffe.parse(names.uris[0])
-        if not isinstance(found, ServiceId | AgentId) or not spiffe.reads_back(found):
+        if not isinstance(found, SpiffeServiceId | AgentId) or not spiffe.reads_back(found):
             raise CaError("SPIFFE ID in CSR must be a service or agent ID")
-        if isinstance(found, ServiceId) and found.namespace != spiffe.DEFAULT_NAMESPACE:
+        if isinstance(found, SpiffeServiceId) and found.namespace != spiffe.DEFAULT_NAMESPACE:
             raise CaError(
                 f"SPIFFE ID in CSR has the namespace {found.namespace}: use default, there is no other"
             )
@@ -68,11 +68,11 @@ class LeafSigner:
             )
         if names.others:
             raise CaError("CSR asks for names that are no URIs, DNS names or IP addresses")
-        if names.addresses and isinstance(found, ServiceId):
+        if names.addresses and isinstance(found, SpiffeServiceId):
             raise CaError("CSR of a service asks for IP addresses, which only agents get")
         if len(names.dns) + len(names.addresses) > NAMES_MAX:
             raise CaError(f"CSR asks for more than {NAMES_MAX} names")
-        service = found.service if isinstance(found, ServiceId) else ""
+        service = found.service if isinstance(found, SpiffeServiceId) else ""
         hosts = self._ingress_hosts(service) if service and names.dns else set()
         dns = dict.fromkeys(
             leaf_dns_name(name, self._domain, service, is_ingress_host=_plain_host(name) in hosts)
@@ -89,14 +89,14 @@ class LeafSigner:
             return set()
         return {_plain_host(host) for link in services_behind(entry) for host in link.hosts or ()}
 
-    async def sign(self, request_pem: str, identity: ServiceId | AgentId) -> ca.IssuedCert:
+    async def sign(self, request_pem: str, identity: SpiffeServiceId | AgentId) -> ca.IssuedCert:
         """Returns a certificate for `identity`, with the chain to its root. Raises `ProconsulError`."""
         _, names = await self._read(request_pem)
         authority = self._authority
         root, provider = authority.active_root(), authority.provider()
         trust = provider.trust
         # agents ask for their first certificate before they know the trust domain
-        if isinstance(identity, ServiceId) and not trust.can_sign(identity):
+        if isinstance(identity, SpiffeServiceId) and not trust.can_sign(identity):
             raise CaError(
                 f"SPIFFE ID in CSR from a different trust domain: {identity.host}, "
                 f"we are {trust.host}"
@@ -121,11 +121,11 @@ class LeafSigner:
             MessageType.CONNECT_CA_LEAF, ca.CALeafRequest(datacenter=self._datacenter),
             may_ignore=True,
         )  # fmt: skip
-        is_service = isinstance(identity, ServiceId)
+        is_service = isinstance(identity, SpiffeServiceId)
         return ca.IssuedCert(
             serial_number=serial,
             cert_pem=chain,
-            service=identity.service if isinstance(identity, ServiceId) else "",
+            service=identity.service if isinstance(identity, SpiffeServiceId) else "",
             service_uri=identity.uri if is_service else "",
             agent=identity.agent if isinstance(identity, AgentId) else "",
             agent_uri="" if is_service else identity.uri,
@@ -140,7 +140,7 @@ def _plain_host(host: str) -> str:
     return host.partition(":")[0].lower().removesuffix(".")
 
 
-def _subject(identity: ServiceId | AgentId, names: RequestedNames) -> Subject:
+def _subject(identity: SpiffeServiceId | AgentId, names: RequestedNames) -> Subject:
     from proconsul.pki.ca import Subject
 
     return Subject(identity.common_name, identity.uri, names.dns, names.addresses)

@@ -14,7 +14,7 @@ from proconsul.domain import options as o
 from proconsul.domain.bounds import NAME_CHARS_MAX, too_long
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
-from proconsul.gossip.core.serf import Coordinate, Member, MemberStatus
+from proconsul.gossip.core.serf import Member, MemberStatus, VivaldiCoordinate
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc import methods
 from proconsul.rpc.methods import Empty
@@ -122,7 +122,7 @@ class Coordinates:
         )
 
     def endpoints(self) -> list[Endpoint]:
-        """All of `Coordinate`."""
+        """All of `VivaldiCoordinate`."""
         return [
             Endpoint(methods.COORDINATE_UPDATE, Cost.WRITE, self.update),
             Endpoint(methods.COORDINATE_LIST_NODES, Cost.ROWS, self.list_nodes),
@@ -137,7 +137,7 @@ class Coordinates:
 
 
 def datacenter_maps(
-    members: Iterable[Member], positions: Mapping[str, Coordinate]
+    members: Iterable[Member], positions: Mapping[str, VivaldiCoordinate]
 ) -> list[co.DatacenterMap]:
     """Returns the coordinates by datacenter. Servers that left, or have no coordinate yet, are missing."""
     found: dict[str, list[co.NodeCoordinate]] = {}

@@ -28,7 +28,7 @@ from proconsul.server.acl.filtering import (
 )
 from proconsul.server.catalog.coordinates import Coordinates
 from proconsul.server.catalog.gateways import Gateways
-from proconsul.server.catalog.health import Health, wanted_tags
+from proconsul.server.catalog.health import HealthEndpoints, wanted_tags
 from proconsul.server.catalog.internal import Internal
 from proconsul.server.catalog.near import near
 from proconsul.server.catalog.registration import prepared_registration, refuse_repeated_tags
@@ -289,7 +289,7 @@ def catalog(
     coordinates = Coordinates(context, wan)
     endpoints = [
         *Catalog(context, datacenters).endpoints(),
-        *Health(context).endpoints(),
+        *HealthEndpoints(context).endpoints(),
         *Gateways(context).endpoints(),
         *Internal(context).endpoints(),
         *coordinates.endpoints(),

@@ -28,7 +28,7 @@ from proconsul.util.steps import Steps, filter_rows
 _NOWHERE = QuerySource()
 
 
-class Health:
+class HealthEndpoints:
     """Checks, and instances with their checks."""
 
     def __init__(self, context: ServerContext) -> None:

@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from proconsul.domain.coordinate import Coordinate
 from proconsul.domain.options import QuerySource
-from proconsul.gossip.core.serf.coordinate import Coordinate as Position
+from proconsul.gossip.core.serf.coordinate import VivaldiCoordinate
 from proconsul.server.context import ServerContext
 from proconsul.state.store import Store
 
@@ -45,5 +45,5 @@ def _distance_s(one: dict[str, Coordinate], two: dict[str, Coordinate]) -> float
     return _position(a).distance_to(_position(b))
 
 
-def _position(coord: Coordinate) -> Position:
-    return Position(tuple(coord.vec or ()), coord.error, coord.adjustment, coord.height)
+def _position(coord: Coordinate) -> VivaldiCoordinate:
+    return VivaldiCoordinate(tuple(coord.vec or ()), coord.error, coord.adjustment, coord.height)

@@ -18,7 +18,7 @@ from proconsul.state.catalog.queries import CatalogQueries
 from proconsul.util.gocase import go_lower
 
 
-class CatalogWriter:
+class CatalogPermissions:
     """The permissions of one caller who wants to change the catalog.
 
     Methods named `require_` raise `PermissionDeniedError`. Decisions are cached, because the checks of a
@@ -93,7 +93,7 @@ def authorize_register(
     """Requires permissions for all rows that a registration changes. `check` must be in `checks`."""
     if authorizer.is_unrestricted():
         return
-    writer = CatalogWriter(authorizer, catalog)
+    writer = CatalogPermissions(authorizer, catalog)
     node = catalog.node_row(request.node)
     if node is None or _changes_node(request, node):
         writer.require_node(request.node, request.id)
@@ -122,7 +122,7 @@ def authorize_deregister(
     request: c.DeregisterRequest, authorizer: Authorizer, catalog: CatalogQueries
 ) -> None:
     """Requires permission to write the node, or the service or check that is removed."""
-    if authorizer.is_unrestricted() or CatalogWriter(authorizer, catalog).may_write_node(
+    if authorizer.is_unrestricted() or CatalogPermissions(authorizer, catalog).may_write_node(
         request.node
     ):
         return

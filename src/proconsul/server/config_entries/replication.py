@@ -17,10 +17,10 @@ from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.messages import ConfigEntryRequest, IndexedGenericConfigEntries
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.replicator import CANNOT_STORE, NAMES_PER_LINE, Progress, Replicator
+from proconsul.federation.replicator import CANNOT_STORE, NAMES_PER_LINE, Replicator, RoundProgress
 from proconsul.rpc import methods
 from proconsul.server.config_entries.intentions import commit_entry
-from proconsul.server.config_entries.transition import Operation, content, key_of, plan
+from proconsul.server.config_entries.transition import EntryOperation, content, key_of, plan
 from proconsul.state.errors import StateError
 from proconsul.util.errors import WireError
 
@@ -60,7 +60,7 @@ class ConfigEntryReplica:
         return response.index, response
 
     async def commit(
-        self, rows: IndexedGenericConfigEntries, _last_index: int, progress: Progress
+        self, rows: IndexedGenericConfigEntries, _last_index: int, progress: RoundProgress
     ) -> None:
         """Writes all entries that can be stored, then raises `StateError` if there are others."""
         stored = self._context.store.config_entries
@@ -81,7 +81,9 @@ class ConfigEntryReplica:
             shown = "; ".join(problems[:NAMES_PER_LINE])
             raise StateError(f"{CANNOT_STORE} {len(problems)} of the config entries: {shown}")
 
-    async def _write_difference(self, wanted: list[c.ConfigEntry], progress: Progress) -> list[str]:
+    async def _write_difference(
+        self, wanted: list[c.ConfigEntry], progress: RoundProgress
+    ) -> list[str]:
         """Writes each entry that differs with a command of its own. Returns the remaining refusals.
 
         The state refuses entries that do not fit to the others yet. They are tried again after the others.
@@ -102,7 +104,7 @@ class ConfigEntryReplica:
                 return [f"{entry.kind}/{entry.name}: {error}" for _, entry, error in refused]
             pending = [(op, entry) for op, entry, _ in refused]
 
-    async def _apply(self, operations: Sequence[Operation], progress: Progress) -> None:
+    async def _apply(self, operations: Sequence[EntryOperation], progress: RoundProgress) -> None:
         for op, entry in operations:
             request = ConfigEntryRequest(op, self._context.datacenter, entry)
             if op != c.DELETE and not entry.IN_CONSUL_1_8 and self._context.has_consul_servers():

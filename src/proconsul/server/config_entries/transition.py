@@ -18,14 +18,14 @@ from proconsul.state import config_graph
 from proconsul.state.errors import StateError
 from proconsul.state.tables import Tables, entry_key
 
-Key: TypeAlias = tuple[str, str]
-Entries: TypeAlias = dict[Key, c.ConfigEntry]
-Operation: TypeAlias = tuple[str, c.ConfigEntry]
+EntryKey: TypeAlias = tuple[str, str]
+EntriesByKey: TypeAlias = dict[EntryKey, c.ConfigEntry]
+EntryOperation: TypeAlias = tuple[str, c.ConfigEntry]
 
 _LINKING = (c.INGRESS_GATEWAY, c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER)
 
 
-def key_of(entry: c.ConfigEntry) -> Key:
+def key_of(entry: c.ConfigEntry) -> EntryKey:
     """Returns the entry's key in the state, in which the case of letters does not matter."""
     return entry_key(entry.kind, entry.name)
 
@@ -35,7 +35,7 @@ def content(entry: c.ConfigEntry) -> c.ConfigEntry:
     return replace(entry, create_index=0, modify_index=0)
 
 
-def plan(local: Iterable[c.ConfigEntry], remote: Iterable[c.ConfigEntry]) -> list[Operation]:
+def plan(local: Iterable[c.ConfigEntry], remote: Iterable[c.ConfigEntry]) -> list[EntryOperation]:
     """Returns operations that bring `local` closer to `remote`, with few stand-ins. May return none.
 
     Afterwards each entry is either the primary's or unchanged, so no stand-in remains.
@@ -63,11 +63,11 @@ def plan(local: Iterable[c.ConfigEntry], remote: Iterable[c.ConfigEntry]) -> lis
 class _Trial:
     """Simulates the transition on a copy of the entries, with stand-ins for the keys in `replaced`."""
 
-    def __init__(self, start: Entries, goal: Entries, replaced: set[Key]) -> None:
+    def __init__(self, start: EntriesByKey, goal: EntriesByKey, replaced: set[EntryKey]) -> None:
         self._start, self._goal, self._replaced = start, goal, replaced
         self._tables = Tables()
         self._entries = self._tables.config_entries
-        self.operations: list[Operation] = []
+        self.operations: list[EntryOperation] = []
         for key, entry in start.items():
             self._store(key, entry)
         self._approach(self._with_stand_ins(start))
@@ -76,7 +76,7 @@ class _Trial:
         self.missed = self._differing(goal)
         self.leftovers = self.missed & self._differing(start)
 
-    def _with_stand_ins(self, entries: Entries) -> Entries:
+    def _with_stand_ins(self, entries: EntriesByKey) -> EntriesByKey:
         rows = entries | _http_defaults(entries)
         return entries | {key: self._stand_in(rows[key]) for key in self._replaced & set(rows)}
 
@@ -101,7 +101,7 @@ class _Trial:
             for name in {service.name for service in listener.services or ()} - {c.WILDCARD}
         )
 
-    def _write_gateways(self, unlinked: Entries) -> None:
+    def _write_gateways(self, unlinked: EntriesByKey) -> None:
         """A TCP listener may keep a service that became HTTP, but can be written only while it is TCP."""
         gateways = {key: row for key, row in self._goal.items() if key[0] == c.INGRESS_GATEWAY}
         before = None
@@ -112,10 +112,10 @@ class _Trial:
             self._approach(wanted | gateways)
             before = missing
 
-    def _differing(self, wanted: Entries) -> set[Key]:
+    def _differing(self, wanted: EntriesByKey) -> set[EntryKey]:
         return {key for key in self._entries | wanted if self._entries.get(key) != wanted.get(key)}
 
-    def _approach(self, wanted: Entries) -> None:
+    def _approach(self, wanted: EntriesByKey) -> None:
         """Makes every change towards `wanted` that the state accepts, and retries refused ones."""
         pending, before = sorted(self._differing(wanted)), None
         while pending != before:
@@ -124,7 +124,7 @@ class _Trial:
                 [key for key in pending if not self._try(key, wanted.get(key))],
             )
 
-    def _try(self, key: Key, entry: c.ConfigEntry | None) -> bool:
+    def _try(self, key: EntryKey, entry: c.ConfigEntry | None) -> bool:
         named = entry or self._entries[key]
         try:
             config_graph.check(self._tables, named.kind, named.name, entry)
@@ -134,7 +134,7 @@ class _Trial:
         self._store(key, entry)
         return True
 
-    def _store(self, key: Key, entry: c.ConfigEntry | None) -> None:
+    def _store(self, key: EntryKey, entry: c.ConfigEntry | None) -> None:
         references = self._tables.config_references
         if old := self._entries.pop(key, None):
             for service in old.related_services():
@@ -145,7 +145,7 @@ class _Trial:
                 references.setdefault(service, {})[key] = None
 
 
-def _tcp_defaults(entries: Iterable[c.ConfigEntry], goal: Entries) -> Entries:
+def _tcp_defaults(entries: Iterable[c.ConfigEntry], goal: EntriesByKey) -> EntriesByKey:
     """Returns stand-ins with the protocol TCP for the services of TCP listeners that have another one."""
     names = [
         service.name
@@ -158,18 +158,18 @@ def _tcp_defaults(entries: Iterable[c.ConfigEntry], goal: Entries) -> Entries:
     return _defaults(names, "tcp", goal)
 
 
-def _http_defaults(entries: Entries) -> Entries:
+def _http_defaults(entries: EntriesByKey) -> EntriesByKey:
     """A TCP service may be split among HTTP services. The splitter's stand-in needs it to be HTTP itself."""
     split = [entry.name for entry in entries.values() if entry.kind == c.SERVICE_SPLITTER]
     return _defaults([name for name in split if _protocol(name, entries) == "tcp"], "http", entries)
 
 
-def _defaults(names: list[str], protocol: str, entries: Entries) -> Entries:
+def _defaults(names: list[str], protocol: str, entries: EntriesByKey) -> EntriesByKey:
     blank = [c.ServiceConfigEntry(kind=c.SERVICE_DEFAULTS, name=name) for name in names]
     return {key_of(row): replace(entries.get(key_of(row), row), protocol=protocol) for row in blank}
 
 
-def _protocol(service: str, entries: Entries) -> str:
+def _protocol(service: str, entries: EntriesByKey) -> str:
     defaults: Any = entries.get(entry_key(c.SERVICE_DEFAULTS, service))
     proxy: Any = entries.get(entry_key(c.PROXY_DEFAULTS, c.PROXY_CONFIG_GLOBAL))
     return protocol_of(defaults, proxy)

@@ -26,7 +26,7 @@ from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps
 
 
-class FederationStates:
+class FederationStateEndpoints:
     """The lists of gateways of all datacenters."""
 
     def __init__(self, context: ServerContext) -> None:
@@ -94,7 +94,7 @@ class FederationStates:
 
 def federation_states(context: ServerContext, port: FederationPort) -> Subsystem:
     """All of `FederationState`. The leader publishes its datacenter's gateways."""
-    states, config = FederationStates(context), context.config
+    states, config = FederationStateEndpoints(context), context.config
     leader_routines: dict[str, Work] = {}
     if port.replicator is not None:
         leader_routines["federation-state-replication"] = port.replicator.run

@@ -22,13 +22,13 @@ from proconsul.domain.intention_entries import as_rows
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.txn import TxnOp, TxnRequest
-from proconsul.federation.replicator import CANNOT_STORE, Progress, RateLimits, Replicator
+from proconsul.federation.replicator import CANNOT_STORE, RateLimits, Replicator, RoundProgress
 from proconsul.rpc import methods
 from proconsul.server.acl.replication import batches
 from proconsul.server.config_entries.intentions import commit_entry
 from proconsul.server.config_entries.replication import difference
 from proconsul.state.intentions import Stored
-from proconsul.state.txn import Outcome
+from proconsul.state.txn import TxnOutcome
 from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
@@ -77,7 +77,7 @@ class IntentionReplica:
         )
         return response.index, Stored(response.intentions or [], response.entries or [])
 
-    async def commit(self, rows: Stored, _last_index: int, progress: Progress) -> None:
+    async def commit(self, rows: Stored, _last_index: int, progress: RoundProgress) -> None:
         """Writes entries, then rows, and deletes entries last. Beside Consul, everything becomes a row."""
         context, wanted = self._context, rows
         if unstorable := [row for row in wanted.rows if not row.id]:
@@ -95,7 +95,7 @@ class IntentionReplica:
         await self._commit_entries(c.DELETE, gone, progress)
 
     async def _commit_entries(
-        self, op: str, entries: Sequence[c.ConfigEntry], progress: Progress
+        self, op: str, entries: Sequence[c.ConfigEntry], progress: RoundProgress
     ) -> None:
         context = self._context
 
@@ -111,7 +111,7 @@ class IntentionReplica:
             await progress.apply(partial(apply, batch), len(batch))
 
     async def _commit_rows(
-        self, local: Sequence[Intention], rows: Sequence[Intention], progress: Progress
+        self, local: Sequence[Intention], rows: Sequence[Intention], progress: RoundProgress
     ) -> None:
         """Deletes intentions first, then writes those whose hashes differ.
 
@@ -132,7 +132,7 @@ class IntentionReplica:
             for op, intention in batch
         ]
         response = await self._context.apply(MessageType.TXN, TxnRequest(ops=ops))
-        if isinstance(response, Outcome) and response.errors:
+        if isinstance(response, TxnOutcome) and response.errors:
             raise ProconsulError("; ".join(error.what for error in response.errors))
 
 

@@ -40,7 +40,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.kv.leader import LockDelays
 from proconsul.server.kv.txn_permissions import GET, TxnPermissions
 from proconsul.server.reads import RequestError, meta, refuse
-from proconsul.state.txn import Outcome, Results, Tree
+from proconsul.state.txn import Results, TreeResult, TxnOutcome
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps, filter_rows, map_rows
 
@@ -72,7 +72,7 @@ class Txn:
         allowed = _allowed(outcome.results, call.authorizer, "is done, but ")
         return TxnResponse(await run_steps(allowed))
 
-    async def _execute(self, request: TxnRequest, prepared: dict[int, TxnOp]) -> Outcome:
+    async def _execute(self, request: TxnRequest, prepared: dict[int, TxnOp]) -> TxnOutcome:
         """Executes the prepared operations. It does not suspend before it proposes them."""
         ops = list(prepared.values())
         self._check_trees(ops)
@@ -80,7 +80,7 @@ class Txn:
             await self._context.consistent_read()
             return self._context.store.read_transaction(ops)
         outcome = await self._context.apply(MessageType.TXN, replace(request, ops=ops))
-        if not isinstance(outcome, Outcome):
+        if not isinstance(outcome, TxnOutcome):
             raise RequestError(f"unexpected return type {type(outcome).__name__}")
         return outcome
 
@@ -212,7 +212,7 @@ def _allowed(results: Results, authorizer: Authorizer, done: str = "") -> Steps[
     for result in results:
         found = (
             (yield from map_rows(result.rows.values(), lambda row: TxnResult(kv=row)))
-            if isinstance(result, Tree)
+            if isinstance(result, TreeResult)
             else [result]
         )
         shown += yield from filter_rows(found, lambda row: _shown(row, authorizer))

@@ -11,7 +11,7 @@ from proconsul.domain import kv
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.txn import TxnCheckOp, TxnNodeOp, TxnOp, TxnServiceOp
 from proconsul.server.acl.filtering import require
-from proconsul.server.catalog.write_permissions import CatalogWriter
+from proconsul.server.catalog.write_permissions import CatalogPermissions
 from proconsul.server.reads import RequestError
 from proconsul.state import txn as state
 from proconsul.state.store import Store
@@ -27,7 +27,7 @@ class TxnPermissions:
     def __init__(self, authorizer: Authorizer, store: Store) -> None:
         self._authorizer, self._store = authorizer, store
         self._unrestricted = authorizer.is_unrestricted()
-        self._writer = CatalogWriter(authorizer, store.catalog)
+        self._writer = CatalogPermissions(authorizer, store.catalog)
         self._written: set[tuple[str, ...]] = set()
         """The rows that earlier operations write. Later ones may read them before they are stored."""
 

@@ -26,8 +26,7 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import parse_duration_ns
-from proconsul.wire.raft import Server as RaftServer
-from proconsul.wire.raft import Suffrage
+from proconsul.wire.raft import RaftPeer, Suffrage
 
 if TYPE_CHECKING:
     from proconsul.raft.node import RaftNode
@@ -229,7 +228,7 @@ class Autopilot:
             log.info("Attempting removal of stale server: id=%s address=%s", peer.id, peer.address)
             await self._raft.remove_server(peer.id, self._deadline())
 
-    def _failed(self, peers: tuple[RaftServer, ...]) -> tuple[list[Member], list[Member]]:
+    def _failed(self, peers: tuple[RaftPeer, ...]) -> tuple[list[Member], list[Member]]:
         """Returns the failed members in two lists: voters, and servers without a vote."""
         nonvoters = {peer.id for peer in peers if peer.suffrage is not Suffrage.VOTER}
         servers = self._members().values()
@@ -239,7 +238,7 @@ class Autopilot:
             [member for member, meta in failed if meta.id in nonvoters],
         )
 
-    def _stale(self, peers: tuple[RaftServer, ...]) -> list[RaftServer]:
+    def _stale(self, peers: tuple[RaftPeer, ...]) -> list[RaftPeer]:
         """Returns the servers that gossip has not known for `ROUND_S` seconds.
 
         If all servers restart together, one of them may lead before it has found the others.
@@ -268,7 +267,7 @@ def _known(member: Member) -> bool:
 
 
 def _row(
-    peer: RaftServer,
+    peer: RaftPeer,
     leader: str,
     known: tuple[Member, ServerMeta] | None,
     stats: RaftStats | None,

@@ -20,7 +20,7 @@ from proconsul.server.network import ServerNetwork
 from proconsul.server.operator.autopilot import Autopilot
 from proconsul.server.operator.census import CertificateCensus
 from proconsul.server.operator.gossip_ops import GossipOps
-from proconsul.server.operator.status import RaftViews, Status
+from proconsul.server.operator.status import RaftViews, StatusEndpoints
 from proconsul.server.reads import RequestError, read
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.usage import usage
@@ -33,7 +33,7 @@ REMOVE_S = 30.0
 TRANSFER_S = 30.0
 
 
-class Operator:
+class OperatorEndpoints:
     """The leader answers these calls. Other servers answer stale reads of the two configurations."""
 
     def __init__(
@@ -143,7 +143,7 @@ def operator(
     """All of `Operator` and `Status`, gossip keys and user events. Autopilot runs on the leader."""
     gossip = network.gossip
     autopilot = Autopilot(context, raft, views, gossip, network.connections)
-    operator = Operator(context, raft, views, autopilot)
+    operator = OperatorEndpoints(context, raft, views, autopilot)
     endpoints = [
         Endpoint(methods.OPERATOR_RAFT_GET_CONFIGURATION, Cost.POINT, operator.raft_configuration),
         Endpoint(
@@ -155,7 +155,7 @@ def operator(
         Endpoint(methods.OPERATOR_AUTOPILOT_SET_CONFIGURATION, Cost.WRITE, operator.set_autopilot),
         Endpoint(methods.OPERATOR_SERVER_HEALTH, Cost.POINT, operator.health),
         Endpoint(methods.OPERATOR_USAGE, Cost.ROWS, operator.usage),
-        *Status(views).endpoints(),
+        *StatusEndpoints(views).endpoints(),
         *CertificateCensus(gossip.lan, context.spawn).endpoints(network.router),
         *GossipOps(context, gossip.lan, gossip.wan, network.router.datacenters).endpoints(),
     ]

@@ -15,10 +15,10 @@ from proconsul.raft.core.membership import check
 from proconsul.raft.core.types import RaftError
 from proconsul.raft.recovery import last_members, recover
 from proconsul.raft.snapshots import FileSnapshotStore, sync_directory
-from proconsul.raft.store import Store
+from proconsul.raft.store import RaftStore
 from proconsul.server.fsm import RaftFsm
 from proconsul.util.errors import ConfigError, ProconsulError
-from proconsul.wire.raft import Configuration, Server, Suffrage
+from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 
 log = logging.getLogger("proconsul.server")
 
@@ -51,7 +51,7 @@ committed, and deletes it. The node id is in the file node-id of the data direct
 """
 
 
-def obey(directory: Path, store: Store, snapshots: FileSnapshotStore) -> None:
+def obey(directory: Path, store: RaftStore, snapshots: FileSnapshotStore) -> None:
     """Obeys `peers.json`, if it exists. Blocks. Raises `ConfigError`, and then keeps the file."""
     peers, info = directory / "peers.json", directory / "peers.info"
     try:
@@ -85,7 +85,7 @@ def _delete(peers: Path) -> None:
     sync_directory(peers.parent)
 
 
-def _read(path: Path, store: Store, snapshots: FileSnapshotStore) -> Configuration:
+def _read(path: Path, store: RaftStore, snapshots: FileSnapshotStore) -> Configuration:
     with path.open("rb") as file:
         data = file.read(FILE_BYTES_MAX + 1)
     try:
@@ -109,15 +109,15 @@ def _read(path: Path, store: Store, snapshots: FileSnapshotStore) -> Configurati
     return configuration
 
 
-def _by_address(address: str, known: dict[str, str]) -> Server:
+def _by_address(address: str, known: dict[str, str]) -> RaftPeer:
     if address not in known:
         raise ValueError(
             f'the id of "{address}" is not known here, write {{"id": ..., "address": ...}}'
         )
-    return Server(Suffrage.VOTER, known[address], address)
+    return RaftPeer(Suffrage.VOTER, known[address], address)
 
 
-def _server(entry: Any) -> Server:
+def _server(entry: Any) -> RaftPeer:
     if not isinstance(entry, dict):
         raise ValueError("a server is neither an object nor, like all others, an address")
     fields = {str(key).lower(): value for key, value in entry.items()}
@@ -127,4 +127,4 @@ def _server(entry: Any) -> Server:
         raise ValueError("id and address have to be text")
     if not isinstance(non_voter, bool):
         raise ValueError("non_voter has to be true or false")
-    return Server(Suffrage.NONVOTER if non_voter else Suffrage.VOTER, server_id, address)
+    return RaftPeer(Suffrage.NONVOTER if non_voter else Suffrage.VOTER, server_id, address)

@@ -22,7 +22,7 @@ from proconsul.raft.core.types import LeadershipLost
 from proconsul.raft.node import RaftNode, RestoreUndecided
 from proconsul.raft.snapshots import Snapshot
 from proconsul.rpc.dialer import Dialer, HopError
-from proconsul.rpc.snapshot_stream import Answer, SnapshotRelay, serve
+from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotRelay, serve
 from proconsul.runtime.workers import load
 from proconsul.server.config_entries.intentions import refuse_beside_consul
 from proconsul.state.errors import FsmError
@@ -33,7 +33,7 @@ from proconsul.wire.raft import SNAPSHOT_VERSION
 if TYPE_CHECKING:
     from proconsul.raft.snapshot_archive import ArchiveMeta
     from proconsul.server.context import ServerContext
-    from proconsul.server.leader import Leadership
+    from proconsul.server.leader import ServerLeadership
     from proconsul.server.routes import ServerRoutes
 
 log = logging.getLogger("proconsul.server.snapshot")
@@ -63,7 +63,7 @@ class Snapshots:
         context: ServerContext,
         raft: RaftNode,
         routes: ServerRoutes,
-        leadership: Leadership,
+        leadership: ServerLeadership,
         dialer: Dialer,
     ) -> None:
         self._context, self._raft, self._routes = context, raft, routes
@@ -78,7 +78,7 @@ class Snapshots:
 
     async def snapshot(
         self, request: SnapshotRequest, body: AsyncIterator[bytes]
-    ) -> tuple[SnapshotResponse, Answer]:
+    ) -> tuple[SnapshotResponse, SnapshotBody]:
         """Returns the response and the archive, which the caller must read to the end or close."""
         routes = self._routes
         if request.datacenter not in ("", self._context.datacenter):
@@ -100,11 +100,11 @@ class Snapshots:
         if request.allow_stale:
             raise DomainError("stale not allowed for restore")
         await self._restore(body)
-        return SnapshotResponse(), Answer(_nothing, lambda: None)
+        return SnapshotResponse(), SnapshotBody(_nothing, lambda: None)
 
     async def _to_datacenter(
         self, request: SnapshotRequest, body: AsyncIterator[bytes]
-    ) -> tuple[SnapshotResponse, Answer]:
+    ) -> tuple[SnapshotResponse, SnapshotBody]:
         failure: ProconsulError = errors.NoPathToDatacenterError()
         for to in self._routes.servers(request.datacenter):
             try:
@@ -117,7 +117,7 @@ class Snapshots:
 
     # -- saving
 
-    async def _save(self, request: SnapshotRequest) -> tuple[SnapshotResponse, Answer]:
+    async def _save(self, request: SnapshotRequest) -> tuple[SnapshotResponse, SnapshotBody]:
         try:
             async with asyncio.timeout(SAVE_WAIT_S):
                 await self._saves.acquire()
@@ -130,7 +130,9 @@ class Snapshots:
             archive = undone.enter_context(_closing(_temporary_file()))
             response = await self._archive(request, archive)
             held = undone.pop_all()
-        return response, Answer(lambda: asyncio.to_thread(archive.read, READ_BYTES), held.close)
+        return response, SnapshotBody(
+            lambda: asyncio.to_thread(archive.read, READ_BYTES), held.close
+        )
 
     async def _archive(self, request: SnapshotRequest, archive: IO[bytes]) -> SnapshotResponse:
         """Fills `archive`, and rewinds it."""

@@ -13,14 +13,14 @@ from proconsul.rpc import methods
 from proconsul.rpc.methods import Empty, RaftStats
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.util.address import host_port
-from proconsul.wire.raft import Server, Suffrage
+from proconsul.wire.raft import RaftPeer, Suffrage
 
 
 class RaftViews:
     """What `Status.*`, `Operator.*` and `consul info` show of Raft."""
 
     def __init__(
-        self, raft: RaftNode, servers_for: Callable[[Iterable[Server]], list[ServerMeta]]
+        self, raft: RaftNode, servers_for: Callable[[Iterable[RaftPeer]], list[ServerMeta]]
     ) -> None:
         """`servers_for(peers)` returns the servers in the LAN pool with the ID or address of a peer."""
         self._raft, self._servers_for = raft, servers_for
@@ -68,7 +68,7 @@ class RaftViews:
         )
 
 
-class Status:
+class StatusEndpoints:
     """Every server answers these calls itself."""
 
     def __init__(self, views: RaftViews) -> None:

@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from proconsul.domain.messages import MessageType
-from proconsul.federation.replicator import ForeignPrimaryError, Source
+from proconsul.federation.replicator import ForeignPrimaryError, ReplicationSource
 from proconsul.rpc.caller import with_options
 from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.server.primary.fingerprint import (
@@ -43,11 +43,11 @@ class Primary:
         request = with_options(request, datacenter=self.datacenter, require_consistent=True)
         return await self._context.call_datacenter(method, self.datacenter, request)
 
-    def source(self, filtered_by: FilteredResource | None = None) -> Source:
+    def source(self, filtered_by: FilteredResource | None = None) -> ReplicationSource:
         """Returns the source for a replicator. `filtered_by` is the ACL resource that filters its list."""
         context = self._context
         verify = partial(self.verify, filtered_by=filtered_by)
-        return Source(context.config.replication_token, context.primary_appeared, verify)
+        return ReplicationSource(context.config.replication_token, context.primary_appeared, verify)
 
     async def verify(self, token: str, filtered_by: FilteredResource | None = None) -> object:
         """Checks the cluster and the token. Returns a value that changes when either of them does.

@@ -34,7 +34,7 @@ from proconsul.util.steps import Steps, map_rows
 log = logging.getLogger("proconsul.prepared_query")
 
 
-class PreparedQueries:
+class PreparedQueryEndpoints:
     """Writes and shows the stored queries."""
 
     def __init__(self, context: ServerContext, execution: Execution) -> None:
@@ -199,7 +199,7 @@ def prepared_queries(
 ) -> Subsystem:
     """All of `PreparedQuery`. `datacenters()` returns all known ones, the nearest first."""
     execution = Execution(context, tokens, datacenters)
-    queries = PreparedQueries(context, execution)
+    queries = PreparedQueryEndpoints(context, execution)
     endpoints = [
         Endpoint(methods.PREPARED_QUERY_APPLY, Cost.WRITE, queries.apply),
         Endpoint(methods.PREPARED_QUERY_GET, Cost.POINT, queries.get, token_last=True),

@@ -36,7 +36,7 @@ _CHARTS = (
 )
 
 
-def encoded(report: reports.Record) -> ServerReport:
+def encoded(report: reports.ReportRecord) -> ServerReport:
     """Returns the report as the response of an RPC."""
     return ServerReport(to_json(report).decode())
 
@@ -105,7 +105,9 @@ def _disk(directory: Path) -> reports.Disk | None:
     return reports.Disk(usage.total, usage.free, blocks * _BLOCK_BYTES)
 
 
-def _series(intervals: Sequence[Interval], name: str, unit: str, metric: str) -> reports.Series:
+def _series(
+    intervals: Sequence[Interval], name: str, unit: str, metric: str
+) -> reports.MetricSeries:
     points = []
     for interval in intervals:
         if unit == "1/s":
@@ -116,4 +118,4 @@ def _series(intervals: Sequence[Interval], name: str, unit: str, metric: str) ->
             value = timer.aggregate().mean() if timer else interval.gauges.get(metric)
         if value is not None:
             points.append((int(interval.start), round(value, 3)))
-    return reports.Series(name, unit, points)
+    return reports.MetricSeries(name, unit, points)

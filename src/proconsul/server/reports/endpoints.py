@@ -38,7 +38,7 @@ PROBES_PER_S_MAX = 25
 """Each probe is a TLS handshake, so a large federation is probed less often."""
 
 
-class Relay:
+class ReportRelay:
     """Answers with this server's report, or fetches that of the requested server."""
 
     def __init__(self, context: ServerContext, router: Router, routes: ServerRoutes) -> None:
@@ -99,7 +99,7 @@ class Relay:
 
 def reports(
     context: ServerContext,
-    relay: Relay,
+    relay: ReportRelay,
     port: FederationPort,
     replicators: Mapping[str, Replicator],
     raft: RaftNode,

@@ -15,7 +15,7 @@ from urllib.parse import quote, urlencode
 
 from typing_extensions import override
 
-Connect = Callable[[float], socket.socket]
+SocketFactory = Callable[[float], socket.socket]
 """Opens a connection to the agent, within the given number of seconds."""
 
 
@@ -28,7 +28,7 @@ class ApiError(OSError):
 
 
 class _Connection(http.client.HTTPConnection):
-    def __init__(self, connect: Connect, timeout_s: float) -> None:
+    def __init__(self, connect: SocketFactory, timeout_s: float) -> None:
         super().__init__("agent", timeout=timeout_s)
         self._open, self._timeout_s = connect, timeout_s
 
@@ -40,7 +40,7 @@ class _Connection(http.client.HTTPConnection):
 class Api:
     """The HTTP API of one agent."""
 
-    def __init__(self, connect: Connect, timeout_s: float = 10.0, token: str = "") -> None:
+    def __init__(self, connect: SocketFactory, timeout_s: float = 10.0, token: str = "") -> None:
         self._connect, self._timeout_s = connect, timeout_s
         self._headers = {"X-Consul-Token": token} if token else {}
 

@@ -24,7 +24,7 @@ from proconsul.testing.datacenters.spec import (
     GRPC_PORT,
     DatacenterSpec,
     Host,
-    Role,
+    HostRole,
     WorldError,
     WorldSpec,
     node_name,
@@ -54,7 +54,9 @@ class LoopbackNetwork:
             " so direct connections are searched for among the servers' sockets"
         )
 
-    def plan(self, spec: WorldSpec, datacenter: DatacenterSpec, role: Role, number: int) -> Host:
+    def plan(
+        self, spec: WorldSpec, datacenter: DatacenterSpec, role: HostRole, number: int
+    ) -> Host:
         if datacenter.servers != 1:
             raise WorldError(
                 "with loopback addresses a datacenter has one server: three need -netns (as root)"
@@ -62,9 +64,9 @@ class LoopbackNetwork:
         if self._lock is None:
             self._base, self._lock = _reserve()
         dc_number = spec.datacenters.index(datacenter) + 1
-        if datacenter.routed or role is Role.CLIENT:
+        if datacenter.routed or role is HostRole.CLIENT:
             raise WorldError("with loopback addresses there are only servers and gateways")
-        second = (1 if role is Role.SERVER else 10) + number
+        second = (1 if role is HostRole.SERVER else 10) + number
         prefix = f"127.{self._base + dc_number}.{second}"
         name = node_name(spec, datacenter, role, number)
         addresses = f"{prefix}.1", f"{prefix}.2"

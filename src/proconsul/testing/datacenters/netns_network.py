@@ -21,7 +21,7 @@ from proconsul.testing.datacenters.spec import (
     HTTP_PORT,
     DatacenterSpec,
     Host,
-    Role,
+    HostRole,
     WanAddress,
     WorldError,
     WorldSpec,
@@ -30,7 +30,7 @@ from proconsul.testing.datacenters.spec import (
 
 _LAN_ROUTER = "10.10.0.1"
 _WAN_ROUTER = "198.51.100.254"
-_LAN_FIRST = {Role.SERVER: 10, Role.GATEWAY: 20, Role.CLIENT: 30}
+_LAN_FIRST = {HostRole.SERVER: 10, HostRole.GATEWAY: 20, HostRole.CLIENT: 30}
 _worlds = itertools.count(1)
 
 
@@ -53,11 +53,13 @@ class NetnsNetwork:
             " NAT router"
         )
 
-    def plan(self, spec: WorldSpec, datacenter: DatacenterSpec, role: Role, number: int) -> Host:
+    def plan(
+        self, spec: WorldSpec, datacenter: DatacenterSpec, role: HostRole, number: int
+    ) -> Host:
         dc_number = spec.datacenters.index(datacenter) + 1
-        server = role is Role.SERVER
+        server = role is HostRole.SERVER
         lan = f"10.10.0.{_LAN_FIRST[role] + number}"
-        if role is Role.CLIENT:
+        if role is HostRole.CLIENT:
             wan = lan
         elif not server:
             wan = f"198.51.100.{dc_number * 20 + number}"

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from proconsul.testing.datacenters.spec import DatacenterSpec, Host, Role, WorldSpec
+from proconsul.testing.datacenters.spec import DatacenterSpec, Host, HostRole, WorldSpec
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +47,9 @@ class Network(Protocol):
         """Removes everything that was created. It never raises."""
         ...
 
-    def plan(self, spec: WorldSpec, datacenter: DatacenterSpec, role: Role, number: int) -> Host:
+    def plan(
+        self, spec: WorldSpec, datacenter: DatacenterSpec, role: HostRole, number: int
+    ) -> Host:
         """Returns a host with its addresses."""
         ...
 

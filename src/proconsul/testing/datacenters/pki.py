@@ -46,7 +46,7 @@ class Pki:
         if not paths.key.exists():
             pair = certs.create_certificate(
                 self._ca,
-                certs.Role.SERVER if host.is_server else certs.Role.CLIENT,
+                certs.CertificateRole.SERVER if host.is_server else certs.CertificateRole.CLIENT,
                 datacenter=host.datacenter.name,
                 node=host.name if host.is_server else "",
             )

@@ -26,7 +26,7 @@ class WorldError(ProconsulError):
     """A world cannot be built, or did not do what it should. The text says what is missing."""
 
 
-class Role(Enum):
+class HostRole(Enum):
     SERVER = "server"
     GATEWAY = "gateway"
     CLIENT = "client"
@@ -125,7 +125,7 @@ class Host:
     """One machine of the world: a server, or a client agent that may have a gateway."""
 
     name: str
-    role: Role
+    role: HostRole
     datacenter: DatacenterSpec
     dc_number: int
     """The number of the datacenter, from 1."""
@@ -140,11 +140,11 @@ class Host:
 
     @property
     def is_server(self) -> bool:
-        return self.role is Role.SERVER
+        return self.role is HostRole.SERVER
 
     @property
     def is_gateway(self) -> bool:
-        return self.role is Role.GATEWAY
+        return self.role is HostRole.GATEWAY
 
     @property
     def routed(self) -> bool:
@@ -161,6 +161,6 @@ class Host:
         return f"{self.datacenter.name}-{self.role.value[0]}{self.number}"
 
 
-def node_name(spec: WorldSpec, datacenter: DatacenterSpec, role: Role, number: int) -> str:
+def node_name(spec: WorldSpec, datacenter: DatacenterSpec, role: HostRole, number: int) -> str:
     short = f"{role.value[0]}{number}"
     return short if spec.same_node_names else f"{datacenter.name}-{short}"

@@ -21,7 +21,7 @@ class NotSentError(OSError):
 
 
 @dataclass(frozen=True, slots=True)
-class Response:
+class AgentResponse:
     """An agent's response."""
 
     status: int
@@ -39,7 +39,7 @@ class Traffic:
 
     async def request(
         self, host: Host, method: str, path: str, body: bytes = b"", timeout_s: float = 10.0
-    ) -> Response:
+    ) -> AgentResponse:
         """Sends one request.
 
         Raises `NotSentError`. Another `OSError`, such as `TimeoutError`, means that the agent may have
@@ -67,7 +67,7 @@ class Traffic:
         return _parsed(host, data)
 
 
-def _parsed(host: Host, data: bytes) -> Response:
+def _parsed(host: Host, data: bytes) -> AgentResponse:
     head, found, body = data.partition(b"\r\n\r\n")
     first, *lines = head.decode("latin-1").split("\r\n")
     fields = (line.partition(":") for line in lines)
@@ -75,4 +75,4 @@ def _parsed(host: Host, data: bytes) -> Response:
     length = headers.get("content-length", "")
     if not found or not length.isdecimal() or len(body) != int(length):
         raise OSError(f"{host.name}: the connection ended within an answer: {data[:80]!r}")
-    return Response(int(first.split()[1]), headers, body)
+    return AgentResponse(int(first.split()[1]), headers, body)

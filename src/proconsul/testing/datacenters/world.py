@@ -26,7 +26,7 @@ from proconsul.testing.datacenters.network import Network
 from proconsul.testing.datacenters.pki import Pki, make_tokens
 from proconsul.testing.datacenters.process import Process, end_all
 from proconsul.testing.datacenters.programs import Programs
-from proconsul.testing.datacenters.spec import Host, Role, Software, WorldError, WorldSpec
+from proconsul.testing.datacenters.spec import Host, HostRole, Software, WorldError, WorldSpec
 from proconsul.testing.datacenters.static_envoy import registration, write_static
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, until
 
@@ -68,13 +68,13 @@ class World:
         self.hosts: list[Host] = []
         self.names = NameServer()
         self._running: dict[str, Running] = {}
-        self._numbers: dict[tuple[str, Role], int] = {}
+        self._numbers: dict[tuple[str, HostRole], int] = {}
         try:
             for datacenter in spec.datacenters:
                 for role, count in (
-                    (Role.SERVER, datacenter.servers),
-                    (Role.GATEWAY, datacenter.gateways),
-                    (Role.CLIENT, datacenter.clients),
+                    (HostRole.SERVER, datacenter.servers),
+                    (HostRole.GATEWAY, datacenter.gateways),
+                    (HostRole.CLIENT, datacenter.clients),
                 ):
                     for number in range(1, count + 1):
                         self.hosts.append(network.plan(spec, datacenter, role, number))
@@ -138,7 +138,7 @@ class World:
 
     def clients(self, datacenter: str = "") -> list[Host]:
         """Returns the client agents without a gateway."""
-        return [h for h in self._of(datacenter) if h.role is Role.CLIENT]
+        return [h for h in self._of(datacenter) if h.role is HostRole.CLIENT]
 
     def host(self, label: str) -> Host:
         """Returns the host with this label, such as `dc1-s1` or `dc2-g1`."""
@@ -226,11 +226,11 @@ class World:
 
     def add_gateway(self, datacenter: str, *, start: bool = True) -> Host:
         """Adds a gateway host with new addresses."""
-        return self._add(datacenter, Role.GATEWAY, start=start)
+        return self._add(datacenter, HostRole.GATEWAY, start=start)
 
     def add_server(self, datacenter: str, *, start: bool = True) -> Host:
         """Adds a server, which joins the existing ones."""
-        return self._add(datacenter, Role.SERVER, start=start)
+        return self._add(datacenter, HostRole.SERVER, start=start)
 
     def retire(self, host: Host) -> None:
         """Kills the host and removes it from the configuration of others. Its addresses are not reused."""
@@ -253,9 +253,9 @@ class World:
             if host.is_gateway:
                 self.start_envoy(host)
 
-    def _add(self, datacenter: str, role: Role, *, start: bool) -> Host:
+    def _add(self, datacenter: str, role: HostRole, *, start: bool) -> Host:
         found = next(d for d in self.spec.datacenters if d.name == datacenter)
-        planned = found.servers if role is Role.SERVER else found.gateways
+        planned = found.servers if role is HostRole.SERVER else found.gateways
         number = self._numbers.get((datacenter, role), planned) + 1
         self._numbers[datacenter, role] = number
         host = self.network.plan(self.spec, found, role, number)

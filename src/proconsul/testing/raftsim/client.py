@@ -5,20 +5,20 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from proconsul.testing.linearizability import Kind, Operation
+from proconsul.testing.linearizability import Operation, OperationKind
 from proconsul.testing.raftsim.server import ClientResult, SimServer
 
 if TYPE_CHECKING:
-    from proconsul.testing.raftsim.world import World
+    from proconsul.testing.raftsim.world import SimWorld
 
 RETRY_S = 0.05
 
 
-class Client:
+class SimClient:
     """Makes one call at a time, to the server that it believes to be the leader."""
 
     def __init__(
-        self, world: World, name: str, keys: int, pause_s: float, *, knowing: bool = False
+        self, world: SimWorld, name: str, keys: int, pause_s: float, *, knowing: bool = False
     ) -> None:
         self._world, self._name, self._keys, self._pause_s = world, name, keys, pause_s
         self._target = ""
@@ -40,27 +40,30 @@ class Client:
         if self.stopped:
             return
         rng = self._world.rng
-        kind = rng.choices([Kind.READ, Kind.WRITE, Kind.CAS, Kind.DELETE], [8, 6, 5, 1])[0]
+        kind = rng.choices(
+            [OperationKind.READ, OperationKind.WRITE, OperationKind.CAS, OperationKind.DELETE],
+            [8, 6, 5, 1],
+        )[0]
         _Attempt(self, kind, f"k{rng.randrange(self._keys)}").send()
 
-    def command(self, kind: Kind, key: str) -> tuple[bytes, object]:
+    def command(self, kind: OperationKind, key: str) -> tuple[bytes, object]:
         """Returns the log entry and the argument for the history. Each value is unique."""
         self._serial += 1
         new = f"{self._name}.{self._serial}"
         match kind:
-            case Kind.CAS:
+            case OperationKind.CAS:
                 old = self._seen.get(key, "")
                 return f"cas {key} {old} {new}".encode(), (old or None, new)
-            case Kind.DELETE:
+            case OperationKind.DELETE:
                 return f"set {key}  ".encode(), None
             case _:
                 return f"set {key}  {new}".encode(), new
 
-    def target(self, kind: Kind) -> SimServer:
+    def target(self, kind: OperationKind) -> SimServer:
         """Returns the server for the next attempt."""
         servers = self._world.servers
         if self._knowing and (leaders := self._world.leaders()):
-            if kind is Kind.READ:
+            if kind is OperationKind.READ:
                 return self._world.rng.choice(leaders)
             return max(leaders, key=lambda server: server.core.state.term)
         if self._target not in servers:
@@ -82,16 +85,16 @@ class Client:
     def _learn(self, operation: Operation) -> None:
         value: object = None
         match operation.kind:
-            case Kind.READ:
+            case OperationKind.READ:
                 value = operation.result
-            case Kind.WRITE:
+            case OperationKind.WRITE:
                 value = operation.argument
-            case Kind.CAS:
+            case OperationKind.CAS:
                 assert isinstance(operation.argument, tuple)
                 if not operation.result:
                     return
                 value = operation.argument[1]
-            case Kind.DELETE:
+            case OperationKind.DELETE:
                 value = None
         self._seen[operation.key] = str(value) if value is not None else ""
 
@@ -101,7 +104,7 @@ class Client:
         return self._name
 
     @property
-    def world(self) -> World:
+    def world(self) -> SimWorld:
         """The world of this client."""
         return self._world
 
@@ -114,10 +117,10 @@ class Client:
 class _Attempt:
     """One operation. It is repeated until it is answered, undecided or out of time."""
 
-    def __init__(self, client: Client, kind: Kind, key: str) -> None:
+    def __init__(self, client: SimClient, kind: OperationKind, key: str) -> None:
         self._client, self._kind, self._key = client, kind, key
         self._data, self._argument = client.command(kind, key)
-        if kind is Kind.READ:
+        if kind is OperationKind.READ:
             self._argument = None
         self._called = client.world.time.now
         self._deadline = self._called + client.timeout_s
@@ -145,7 +148,7 @@ class _Attempt:
         elif server.life.paused_until > time.now:
             arrive = partial(self._arrive, server, number)
             time.at(server.life.paused_until, server.life, arrive)
-        elif self._kind is Kind.READ:
+        elif self._kind is OperationKind.READ:
             server.read(self._key, on_result)
         else:
             server.propose(self._data, on_result)
@@ -174,10 +177,10 @@ class _Attempt:
 
     def _end(self, result: object, *, known: bool, keep: bool) -> None:
         self._ended = True
-        if self._kind is Kind.READ:
+        if self._kind is OperationKind.READ:
             keep = keep and known
             result = result.decode() if isinstance(result, bytes) else result
-        elif self._kind is not Kind.CAS:
+        elif self._kind is not OperationKind.CAS:
             result = None
         operation = Operation(
             self._client.name, self._key, self._kind, self._argument, result, self._called,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from proconsul.raft.core.types import HardState, Output, SnapshotMeta
+from proconsul.raft.core.types import HardState, RaftOutput, SnapshotMeta
 from proconsul.raft.loading import contradicts
 from proconsul.util.clock import Rng
 from proconsul.wire.raft import Entry
@@ -47,7 +47,7 @@ class SimDisk:
         """Returns the duration of the next sync."""
         return self._rng.uniform(0.0002, 0.01) * self.slowness
 
-    def write(self, outputs: Sequence[Output]) -> None:
+    def write(self, outputs: Sequence[RaftOutput]) -> None:
         """Makes the data in the outputs durable, in order."""
         for out in outputs:
             if out.hard_state is not None:
@@ -70,7 +70,7 @@ class SimDisk:
                 if self._first > self._last:
                     self._first = self._last = 0
 
-    def crashed(self, writing: Sequence[Output]) -> None:
+    def crashed(self, writing: Sequence[RaftOutput]) -> None:
         """Loses power during a write: any number of its outputs is on the disk."""
         self.write(writing[: self._rng.randint(0, len(writing))])
 

@@ -15,13 +15,13 @@ from proconsul.raft.core.types import RaftError
 
 if TYPE_CHECKING:
     from proconsul.testing.raftsim.server import SimServer
-    from proconsul.testing.raftsim.world import World
+    from proconsul.testing.raftsim.world import SimWorld
 
 
-class Faults:
+class SimFaults:
     """Causes faults in a world until `stop`, which also repairs everything."""
 
-    def __init__(self, world: World, focus: Sequence[str], *, stopped: bool) -> None:
+    def __init__(self, world: SimWorld, focus: Sequence[str], *, stopped: bool) -> None:
         self._world, rng = world, world.rng
         kinds: dict[str, Callable[[], None]] = {
             "crash": self._crash,

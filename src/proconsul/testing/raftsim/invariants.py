@@ -12,16 +12,16 @@ from typing import TYPE_CHECKING
 
 from proconsul.raft.core.log import Compacted
 from proconsul.raft.core.membership import quorum, voters
-from proconsul.raft.core.types import Diverged, Output, Role, RoleChanged
+from proconsul.raft.core.types import Diverged, RaftOutput, Role, RoleChanged
 from proconsul.wire.raft import (
     AppendEntriesRequest,
     AppendEntriesResponse,
     Entry,
     LogType,
-    Request,
+    RaftRequest,
+    RaftResponse,
     RequestVoteRequest,
     RequestVoteResponse,
-    Response,
 )
 
 if TYPE_CHECKING:
@@ -76,7 +76,7 @@ class Invariants:
             if log.get(index).type is LogType.CONFIGURATION
         ]
 
-    def output(self, server: SimServer, out: Output) -> None:
+    def output(self, server: SimServer, out: RaftOutput) -> None:
         """Checks an output of a machine before it is executed."""
         for event in out.events:
             if isinstance(event, RoleChanged) and event.role is Role.LEADER:
@@ -237,7 +237,7 @@ class Invariants:
 
     # -- messages
 
-    def requested(self, server: SimServer, request: Request) -> None:
+    def requested(self, server: SimServer, request: RaftRequest) -> None:
         """Checks that everything that a request promises is durable before it is sent."""
         name, hard = server.name, server.disk.hard
         if isinstance(request, RequestVoteRequest):
@@ -249,7 +249,7 @@ class Invariants:
             _require(leader == name, f"{name} sends entries of term {request.term}, not its own")
             _require(hard.term >= request.term, f"{name} leads a term that is not durable")
 
-    def responded(self, server: SimServer, request: Request, response: Response) -> None:
+    def responded(self, server: SimServer, request: RaftRequest, response: RaftResponse) -> None:
         """Checks that everything that a response promises is durable before it is sent."""
         name, disk = server.name, server.disk
         if isinstance(request, RequestVoteRequest):

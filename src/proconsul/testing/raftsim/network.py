@@ -7,13 +7,13 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from proconsul.raft.core.pre_vote import liveness_probe
-from proconsul.raft.core.types import Channel, Reply, Role, Send
+from proconsul.raft.core.types import Reply, Role, Send, SendMode
 from proconsul.testing.raftsim.clock import Life, Timeline
 from proconsul.wire.raft import (
     InstallSnapshotRequest,
-    Request,
+    RaftRequest,
+    RaftResponse,
     RequestPreVoteRequest,
-    Response,
     encode_configuration,
 )
 
@@ -30,14 +30,14 @@ class _Call:
     __slots__ = ("image", "life", "request", "responded", "send", "source")
 
     def __init__(
-        self, source: SimServer, send: Send, request: Request, image: Image | None
+        self, source: SimServer, send: Send, request: RaftRequest, image: Image | None
     ) -> None:
         self.source, self.life = source, source.life
         self.send, self.request, self.image = send, request, image
         self.responded = False
 
 
-class Network:
+class SimRaftNetwork:
     """Delivers requests and responses. The world fills `servers`."""
 
     def __init__(self, time: Timeline, rng: Rng, checks: Invariants) -> None:
@@ -74,7 +74,7 @@ class Network:
         """
         state, image = source.core.state, source.disk.image
         if image is not None and state.role is Role.LEADER and target != source.name:
-            send = Send(0, target, target, None, Channel.SNAPSHOT)
+            send = Send(0, target, target, None, SendMode.SNAPSHOT)
             self._request(source, send)
 
     def transit_s(self, source: str, target: str) -> list[float]:
@@ -95,7 +95,7 @@ class Network:
 
     def _request(self, source: SimServer, send: Send) -> None:
         request, image = send.request, None
-        if send.channel is Channel.SNAPSHOT:
+        if send.channel is SendMode.SNAPSHOT:
             image = source.disk.image
             assert image is not None, "a snapshot is sent that does not exist"
             request = _install(source, image)
@@ -110,7 +110,7 @@ class Network:
         path = (source.name, send.server_id)
         for delay in self.transit_s(*path):
             when = self._time.now + delay
-            if self.ordered and send.channel is Channel.PIPELINE:
+            if self.ordered and send.channel is SendMode.PIPELINE:
                 when = self._last_arrival[path] = max(when, self._last_arrival.get(path, 0.0))
             self._time.at(when, self._time.world, partial(self._arrive, call))
 
@@ -127,19 +127,19 @@ class Network:
         else:
             action()
 
-    def _respond(self, call: _Call, response: Response | None) -> None:
+    def _respond(self, call: _Call, response: RaftResponse | None) -> None:
         target = self.servers[call.send.server_id]
         if response is not None:
             self._checks.responded(target, call.request, response)
         for delay in self.transit_s(call.send.server_id, call.source.name):
             self._time.at(self._time.now + delay, call.life, partial(self._end, call, response))
 
-    def respond(self, token: object, response: Response) -> None:
+    def respond(self, token: object, response: RaftResponse) -> None:
         """Sends the response to an InstallSnapshot, which the machine leaves to its driver."""
         assert isinstance(token, _Call)
         self._respond(token, response)
 
-    def _end(self, call: _Call, response: Response | None) -> None:
+    def _end(self, call: _Call, response: RaftResponse | None) -> None:
         if call.responded:
             return
         call.responded = True

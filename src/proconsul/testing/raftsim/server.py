@@ -17,8 +17,8 @@ from proconsul.raft.core.machine import Raft
 from proconsul.raft.core.membership import of_entry
 from proconsul.raft.core.types import (
     Diverged,
-    Output,
     RaftError,
+    RaftOutput,
     Role,
     RoleChanged,
     SnapshotMeta,
@@ -32,12 +32,12 @@ from proconsul.wire.raft import (
     InstallSnapshotRequest,
     InstallSnapshotResponse,
     LogType,
-    Request,
-    Response,
+    RaftRequest,
+    RaftResponse,
 )
 
 if TYPE_CHECKING:
-    from proconsul.testing.raftsim.world import World
+    from proconsul.testing.raftsim.world import SimWorld
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +58,7 @@ _NOTHING = SnapshotMeta(0, 0, Configuration(), 0)
 class SimServer:
     """A server. Its name, disk and clock are permanent, and the rest is new after each boot."""
 
-    def __init__(self, world: World, name: str) -> None:
+    def __init__(self, world: SimWorld, name: str) -> None:
         self.world, self.name = world, name
         self.disk = SimDisk(world.rng)
         self._rate = world.rng.uniform(1 / world.drift, world.drift)
@@ -77,8 +77,8 @@ class SimServer:
         """Starts from the data on the disk."""
         world, disk = self.world, self.disk
         self.life = Life()
-        self._unwritten: list[Output] = []
-        self._writing: list[Output] = []
+        self._unwritten: list[RaftOutput] = []
+        self._writing: list[RaftOutput] = []
         self._armed: float | None = None
         self._waiting: dict[int, tuple[int, bytes, OnResult]] = {}
         """Index -> (term, data, client) for entries whose clients wait for the commit."""
@@ -210,7 +210,7 @@ class SimServer:
 
     # -- other servers
 
-    def serve(self, token: object, request: Request, image: Image | None) -> None:
+    def serve(self, token: object, request: RaftRequest, image: Image | None) -> None:
         """Receives a request from another server."""
         if isinstance(request, InstallSnapshotRequest):
             stale = request.term < self.core.state.term
@@ -241,7 +241,9 @@ class SimServer:
         self.pump()
         self.world.network.respond(token, InstallSnapshotResponse(core.state.term, ok))
 
-    def on_response(self, rid: int, response: Response | None, snapshot_index: int | None) -> None:
+    def on_response(
+        self, rid: int, response: RaftResponse | None, snapshot_index: int | None
+    ) -> None:
         """Receives the response to a request of this server, or None after a failure."""
         core, now = self.core, self.now()
         if response is None:

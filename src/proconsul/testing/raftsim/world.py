@@ -9,14 +9,14 @@ from dataclasses import dataclass
 from functools import partial
 
 from proconsul.raft.core.types import Config, Role
-from proconsul.testing.linearizability import Kind, Operation, assert_linearizable
-from proconsul.testing.raftsim.client import Client
+from proconsul.testing.linearizability import Operation, OperationKind, assert_linearizable
+from proconsul.testing.raftsim.client import SimClient
 from proconsul.testing.raftsim.clock import Timeline
-from proconsul.testing.raftsim.faults import Faults
+from proconsul.testing.raftsim.faults import SimFaults
 from proconsul.testing.raftsim.invariants import Invariants
-from proconsul.testing.raftsim.network import Network
+from proconsul.testing.raftsim.network import SimRaftNetwork
 from proconsul.testing.raftsim.server import ClientResult, SimServer
-from proconsul.wire.raft import Configuration, Server, Suffrage
+from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 
 NOTES_MAX = 80
 HEALED_S_MAX = 60.0
@@ -24,7 +24,7 @@ HEALED_S_MAX = 60.0
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class SimReport:
     """Figures about a run, so that tests can check that something happened in it."""
 
     operations: int
@@ -36,7 +36,7 @@ class Report:
     fingerprint: int
 
 
-class World:
+class SimWorld:
     """A simulation. `seed` determines everything that is not given: servers, faults, timings.
 
     `old` names servers without support for pre-votes.
@@ -75,24 +75,24 @@ class World:
         """The largest factor by which clocks are too fast or too slow."""
         self.unlucky = 0.0 if peaceful else rng.choice([0.0, 0.0, 0.002, 0.02])
         """The probability of a crash at critical moments."""
-        self.network = Network(self.time, rng, self.checks)
+        self.network = SimRaftNetwork(self.time, rng, self.checks)
         old_share = 0.0 if peaceful else rng.choice([0.0, 0.0, 0.5, 0.8])
         drawn = [name for name in self.names if rng.random() < old_share]
         self.network.old = frozenset(old or drawn)
         self.servers = {name: SimServer(self, name) for name in self.names}
         self.network.servers = self.servers
-        self.faults = Faults(self, focus, stopped=peaceful)
+        self.faults = SimFaults(self, focus, stopped=peaceful)
         self._bootstrap()
         count = 0 if peaceful else rng.randint(1, 4)
         keys, pause_s = rng.randint(1, 3), rng.choice([0.02, 0.1, 0.3])
-        self._clients = [Client(self, f"c{i}", keys, pause_s) for i in range(count)]
+        self._clients = [SimClient(self, f"c{i}", keys, pause_s) for i in range(count)]
         if not peaceful:
-            self._clients.append(Client(self, "k", keys, 0.08, knowing=True))
+            self._clients.append(SimClient(self, "k", keys, 0.08, knowing=True))
 
     def _bootstrap(self) -> None:
         count = len(self.names)
         voters = self.names[: self.rng.randint(2, count) if self.membership else count]
-        servers = tuple(Server(Suffrage.VOTER, name, name) for name in voters)
+        servers = tuple(RaftPeer(Suffrage.VOTER, name, name) for name in voters)
         for server in self.servers.values():
             server.boot()
         for name in voters:
@@ -115,7 +115,7 @@ class World:
         """Returns the leader of the latest term, or None. No server could know this."""
         return max(self.leaders(), key=lambda server: server.core.state.term, default=None)
 
-    def run(self, duration_s: float) -> Report:
+    def run(self, duration_s: float) -> SimReport:
         """Runs with faults for this time, and then without. Raises `AssertionError` for any violation."""
         self.time.run(duration_s)
         self.faults.stop()
@@ -128,7 +128,7 @@ class World:
         self.time.run(5)
         assert_linearizable(self.history)
         unknown = sum(op.returned is None for op in self.history)
-        return Report(
+        return SimReport(
             len(self.history),
             unknown,
             sum(op.kind.value == "read" for op in self.history),
@@ -159,7 +159,7 @@ class World:
             if outcome.ok:
                 value = outcome.result.decode() if isinstance(outcome.result, bytes) else None
                 times = called, self.time.now
-                self.history.append(Operation("end", key, Kind.READ, None, value, *times))
+                self.history.append(Operation("end", key, OperationKind.READ, None, value, *times))
 
         for key in sorted({operation.key for operation in self.history}):
             leader.read(key, partial(seen, key))
@@ -186,13 +186,13 @@ class World:
 
 def run_seed(
     seed: int, duration_s: float = 30.0, focus: Sequence[str] = (), old: Sequence[str] = ()
-) -> Report:
+) -> SimReport:
     """Runs a simulation, with all kinds of faults or only those in `focus` (see `faults`).
 
     `old` names servers without support for pre-votes. By default the seed determines them. The message of a
     failure contains the seed and the last events.
     """
-    world = World(seed, focus=focus, old=old)
+    world = SimWorld(seed, focus=focus, old=old)
     try:
         return world.run(duration_s)
     except Exception as error:

@@ -14,7 +14,7 @@ from server_support import identity
 from why_support import Datacenter, TwoDatacenters, to_api
 
 from proconsul.agent.mesh.connect import AgentConnect
-from proconsul.cli.builtin_proxy.inbound import Inbound
+from proconsul.cli.builtin_proxy.inbound import InboundListener
 from proconsul.domain import intention as ixn
 from proconsul.domain import mesh_requests as m
 from proconsul.domain.acl.authorizer import AllowAll
@@ -71,7 +71,7 @@ def _decisions(*rows: ixn.Intention) -> dict[str, bool]:
     api, agent = make()
     agent.answers[methods.INTENTION_MATCH] = mesh.dc1.fixed[methods.INTENTION_MATCH] = matches
     agent.answers[methods.INTENTION_CHECK] = ixn.IntentionQueryCheckResponse(True)
-    proxy = Inbound("api", Mock(), Mock(), Metrics())
+    proxy = InboundListener("api", Mock(), Mock(), Metrics())
     asyncio.run(
         proxy.take_intentions(
             json.loads(get(api, "/v1/connect/intentions/match?by=destination&name=api").body)

@@ -55,7 +55,7 @@ def sent(machine: Memberlist, message: bytes) -> bytes:
 def test_a_sum_stands_before_packets_that_are_not_encrypted() -> None:
     message = ml.encode_nack(ml.Nack(7))
     plain, _ = started()
-    assert sent(plain, message)[:1] == bytes((ml.Kind.HAS_CRC,))
+    assert sent(plain, message)[:1] == bytes((ml.MessageKind.HAS_CRC,))
     assert sent(plain, message)[5:] == message
     sealed, _ = started(keyring=Keyring(KEY), verify_incoming=False, verify_outgoing=True)
     assert Keyring(KEY).open(sent(sealed, message)) == message
@@ -64,8 +64,8 @@ def test_a_sum_stands_before_packets_that_are_not_encrypted() -> None:
 @pytest.mark.parametrize(("size", "compressed"), [(191, False), (192, True)])
 def test_small_packets_are_not_compressed(size: int, compressed: bool) -> None:
     machine, _ = started()
-    packet = sent(machine, bytes((ml.Kind.USER,)) + b"a" * (size - 1))
-    assert (packet[5] == ml.Kind.COMPRESS) is compressed
+    packet = sent(machine, bytes((ml.MessageKind.USER,)) + b"a" * (size - 1))
+    assert (packet[5] == ml.MessageKind.COMPRESS) is compressed
 
 
 @pytest.mark.parametrize(("size", "compressed"), [(100_000, True), (140_000, False)])
@@ -77,7 +77,7 @@ def test_large_streams_are_not_compressed(size: int, compressed: bool) -> None:
     for step in range(1, 20):
         machine.handle_timer(101.0 + step / 100)
     (written,) = (o for o in machine.take_outputs() if isinstance(o, WriteStream))
-    assert (written.data[0] == ml.Kind.COMPRESS) is compressed
+    assert (written.data[0] == ml.MessageKind.COMPRESS) is compressed
     assert (len(written.data) < size) is compressed
 
 

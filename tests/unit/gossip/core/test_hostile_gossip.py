@@ -136,7 +136,7 @@ def test_a_key_in_a_state_cannot_be_a_list() -> None:
 
 
 def test_all_events_that_we_remember_for_one_time_can_be_read_again() -> None:
-    state = wire.PushPull(1, {}, [], 1, [wire.RecentEvents(1, (("e", b"x" * 500),) * 1024)], 1)
+    state = wire.SerfPushPull(1, {}, [], 1, [wire.RecentEvents(1, (("e", b"x" * 500),) * 1024)], 1)
     assert run_to_completion(decode_state(encode_state(state))) == state
 
 
@@ -144,7 +144,7 @@ def test_the_highest_status_time_does_not_break_later_exchanges() -> None:
     serf = started()
     tell(serf, alive("x"), ml.encode_dead(ml.Dead(1, "x", "y")))
     delegate = SerfDelegate(serf.node)
-    state = wire.PushPull(1, {"x": 2**64 - 1}, ["x"], 1, [], 1)
+    state = wire.SerfPushPull(1, {"x": 2**64 - 1}, ["x"], 1, [], 1)
     run_to_completion(delegate.merge_remote_state(encode_state(state), False))
     assert run_to_completion(decode_state(delegate.local_state(False))).left_members == []
 

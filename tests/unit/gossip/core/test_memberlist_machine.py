@@ -355,7 +355,9 @@ def test_ack_goes_to_the_source_that_the_ping_names() -> None:
     machine.handle_packet(ml.encode_ping(ping), ("192.0.2.1", 5), 101.0)
     (packet,) = _packets(machine)
     assert (packet.node, packet.address) == ("x", ("10.0.0.9", 8301))
-    messages = [(kind, body) for kind, body in unwrap_packet(packet.data) if kind == ml.Kind.ACK]
+    messages = [
+        (kind, body) for kind, body in unwrap_packet(packet.data) if kind == ml.MessageKind.ACK
+    ]
     assert ml.decode_ack(messages[0][1]) == ml.Ack(77, b"payload")
     machine.handle_packet(ml.encode_ping(ml.Ping(78, "other")), _SOURCE, 101.0)
     assert _packets(machine) == []
@@ -380,7 +382,7 @@ def test_indirect_ping_is_relayed(answered: bool) -> None:
     machine.handle_packet(ml.encode_indirect_ping(request), _SOURCE, 101.0)
     (ping_packet,) = _packets(machine)
     assert (ping_packet.node, ping_packet.address) == ("x", ("10.0.0.9", 1000))
-    pings = [body for kind, body in unwrap_packet(ping_packet.data) if kind == ml.Kind.PING]
+    pings = [body for kind, body in unwrap_packet(ping_packet.data) if kind == ml.MessageKind.PING]
     ping = ml.decode_ping(pings[0])
     assert ping.source_node == "me"
     if answered:
@@ -389,7 +391,7 @@ def test_indirect_ping_is_relayed(answered: bool) -> None:
     (response,) = _packets(machine)
     assert (response.node, response.address) == ("asker", ("10.0.0.8", 2000))
     kinds = [kind for kind, _ in unwrap_packet(response.data)]
-    assert (ml.Kind.ACK in kinds, ml.Kind.NACK in kinds) == (answered, not answered)
+    assert (ml.MessageKind.ACK in kinds, ml.MessageKind.NACK in kinds) == (answered, not answered)
     assert machine.get_timer() is None
 
 

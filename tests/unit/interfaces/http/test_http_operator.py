@@ -24,7 +24,7 @@ from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Request, Response
 from proconsul.rpc import methods
-from proconsul.rpc.snapshot_stream import Answer
+from proconsul.rpc.snapshot_stream import SnapshotBody
 from proconsul.wire.gotime import encode_time
 
 
@@ -40,7 +40,7 @@ class _Agent(FakeAgent):
 
     async def snapshot(
         self, request: SnapshotRequest, body: AsyncIterator[bytes]
-    ) -> tuple[SnapshotResponse, Answer]:
+    ) -> tuple[SnapshotResponse, SnapshotBody]:
         if self.refusal is not None:
             raise self.refusal
         self.snapshots.append((request, b"".join([part async for part in body])))
@@ -52,7 +52,7 @@ class _Agent(FakeAgent):
         def close() -> None:
             self.closed += 1
 
-        return SnapshotResponse(index=42, known_leader=True), Answer(read, close)
+        return SnapshotResponse(index=42, known_leader=True), SnapshotBody(read, close)
 
 
 async def _large() -> AsyncIterator[bytes]:

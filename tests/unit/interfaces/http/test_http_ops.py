@@ -12,7 +12,7 @@ import pytest
 from http_asking import ask, get, make, put
 from http_fake_agent import FakeAgent
 
-from proconsul.agent.events import UserEvent, UserEvents, decode_event, encode_event
+from proconsul.agent.events import FiredEvent, UserEvents, decode_event, encode_event
 from proconsul.domain import operator as ops
 from proconsul.domain import txn
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer
@@ -37,7 +37,7 @@ class Agent(FakeAgent):
         self.settings = SimpleNamespace(is_server=True)
 
     def hear(self, name: str, number: int) -> None:
-        event = UserEvent(IDS[number], name, version=1)
+        event = FiredEvent(IDS[number], name, version=1)
         self.events.heard(GossipEvent(number, f"consul:event:{name}", encode_event(event), False))
 
 

@@ -11,7 +11,7 @@ import pytest
 from made_up_proxy import NAME, https_proxy
 from test_xds_server import request, serving
 
-from proconsul.envoy.endpoints import Endpoint
+from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.errors import UnknownProxyError
 from proconsul.envoy.resources import CLUSTER, ENDPOINT, LISTENER, ROUTE, SECRET, ResourceSet
 from proconsul.interfaces.xds import subscriptions
@@ -70,7 +70,7 @@ def test_destinations_come_before_what_leads_there_and_go_after_it(
         async with serving(watch) as (_, dial):
             client = Client(dial())
             await client.start()
-            targets.put_nowait(https_proxy(("::1", 1), "a", Endpoint("::1", 2), files))
+            targets.put_nowait(https_proxy(("::1", 1), "a", ClusterEndpoint("::1", 2), files))
             assert await client.pushes(5) == [
                 (CLUSTER, ["a"], []),
                 (ENDPOINT, ["a"], []),
@@ -78,7 +78,7 @@ def test_destinations_come_before_what_leads_there_and_go_after_it(
                 (SECRET, [NAME], []),
                 (ROUTE, [NAME], []),
             ]
-            targets.put_nowait(https_proxy(("::1", 3), "b", Endpoint("::1", 4), renewed))
+            targets.put_nowait(https_proxy(("::1", 3), "b", ClusterEndpoint("::1", 4), renewed))
             assert await client.pushes(6) == [
                 (CLUSTER, ["b"], []),
                 (SECRET, [NAME], []),

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from proconsul.envoy.resources import CLUSTER, LISTENER, Resource, ResourceSet
+from proconsul.envoy.resources import CLUSTER, LISTENER, ResourceSet, XdsResource
 from proconsul.interfaces.xds.subscriptions import DeltaRequest, DeltaResponse, Subscriptions
 
 _BODY = bytes(1_500_000)
 """Two of these fit into a response."""
 
 
-def _large(type_url: str, names: str, version: str = "1") -> list[Resource]:
-    return [Resource(type_url, name, version, _BODY) for name in names]
+def _large(type_url: str, names: str, version: str = "1") -> list[XdsResource]:
+    return [XdsResource(type_url, name, version, _BODY) for name in names]
 
 
-def _subscribed(resources: list[Resource], *requests: DeltaRequest) -> Subscriptions:
+def _subscribed(resources: list[XdsResource], *requests: DeltaRequest) -> Subscriptions:
     subscriptions = Subscriptions()
     subscriptions.update(ResourceSet.of(resources))
     for request in requests:
@@ -56,7 +56,7 @@ def test_a_removed_listener_and_all_that_may_replace_it_are_in_one_response() ->
 
 
 def test_a_resource_that_is_larger_than_a_response_is_sent_alone() -> None:
-    resources = [Resource(CLUSTER, "a", "1", _BODY * 3), Resource(CLUSTER, "b", "1", b"")]
+    resources = [XdsResource(CLUSTER, "a", "1", _BODY * 3), XdsResource(CLUSTER, "b", "1", b"")]
     subscriptions = _subscribed(resources, DeltaRequest(CLUSTER))
     assert [_next_names(subscriptions) for _ in range(3)] == ["a", "b", ""]
 

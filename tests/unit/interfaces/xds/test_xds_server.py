@@ -14,16 +14,16 @@ import uvloop
 from envoy.service.discovery.v3 import discovery_pb2
 
 from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
-from proconsul.envoy.resources import CLUSTER, LISTENER, Resource, ResourceSet
+from proconsul.envoy.resources import CLUSTER, LISTENER, ResourceSet, XdsResource
 from proconsul.interfaces.xds import stream as xds_stream
 from proconsul.interfaces.xds.server import SERVICE, XdsConfig, XdsServer
-from proconsul.interfaces.xds.stream import Watch
+from proconsul.interfaces.xds.stream import ResourceWatch
 from proconsul.interfaces.xds.subscriptions import DeltaRequest, Subscriptions
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 
 RESOURCES = ResourceSet.of(
-    [Resource(CLUSTER, "a", "1", b"cluster"), Resource(LISTENER, "here", "1", b"listener")]
+    [XdsResource(CLUSTER, "a", "1", b"cluster"), XdsResource(LISTENER, "here", "1", b"listener")]
 )
 
 
@@ -55,7 +55,7 @@ Scenario = Callable[[XdsServer, Source, Dial], Awaitable[None]]
 
 
 @contextlib.asynccontextmanager
-async def serving(watch: Watch, **config: Any) -> AsyncIterator[tuple[XdsServer, Dial]]:
+async def serving(watch: ResourceWatch, **config: Any) -> AsyncIterator[tuple[XdsServer, Dial]]:
     """A server, and a function that opens a stream to it."""
     server = XdsServer(XdsConfig(binds=("127.0.0.1:0",), **config), watch)
     await server.start()

@@ -13,8 +13,8 @@ from proconsul.envoy.resources import (
     ROUTE,
     SECRET,
     SENDING_ORDER,
-    Resource,
     ResourceSet,
+    XdsResource,
 )
 from proconsul.interfaces.xds.subscriptions import (
     ENTRANCE_WAIT_S_MAX,
@@ -22,8 +22,8 @@ from proconsul.interfaces.xds.subscriptions import (
     TYPES_MAX,
     DeltaRequest,
     DeltaResponse,
-    Nack,
     Subscriptions,
+    XdsNack,
 )
 from proconsul.interfaces.xds.type_state import REMOVALS_MAX
 from proconsul.util.errors import WireError
@@ -36,7 +36,7 @@ def names(responses: list[DeltaResponse]) -> list[tuple[str, list[str], list[str
     ]
 
 
-def handle(subscriptions: Subscriptions, request: DeltaRequest) -> Nack | None:
+def handle(subscriptions: Subscriptions, request: DeltaRequest) -> XdsNack | None:
     return subscriptions.handle(request)
 
 
@@ -53,7 +53,7 @@ def target(
         endpoints = {name: version + "e" for name, version in clusters.items()}
     versions = {CLUSTER: clusters, ENDPOINT: endpoints, LISTENER: {"listener": listener}}
     return ResourceSet.of(
-        Resource(type_url, name, version, b"")
+        XdsResource(type_url, name, version, b"")
         for type_url, names in versions.items()
         for name, version in names.items()
     )
@@ -203,7 +203,7 @@ def test_a_refused_cluster_delays_no_listener() -> None:
 def test_a_listener_that_was_never_accepted_keeps_no_cluster() -> None:
     subscriptions = connected({"a": "1"})
     subscriptions.update(
-        ResourceSet.of(Resource(LISTENER, name, "1", b"") for name in ("listener", "bad"))
+        ResourceSet.of(XdsResource(LISTENER, name, "1", b"") for name in ("listener", "bad"))
     )
     (listener,) = subscriptions.poll(0)
     handle(subscriptions, DeltaRequest(LISTENER, nonce=listener.nonce, error="port in use"))
@@ -212,7 +212,7 @@ def test_a_listener_that_was_never_accepted_keeps_no_cluster() -> None:
 
 def test_one_wrong_resource_does_not_keep_the_others_of_its_response_from_envoy() -> None:
     subscriptions, accepted = Subscriptions(), list[str]()
-    subscriptions.update(ResourceSet.of(Resource(ROUTE, name, "1", b"") for name in "abcde"))
+    subscriptions.update(ResourceSet.of(XdsResource(ROUTE, name, "1", b"") for name in "abcde"))
     handle(subscriptions, DeltaRequest(ROUTE, subscribe=tuple("abcde")))
     for _ in range(7):
         for response in subscriptions.poll(0):
@@ -292,8 +292,8 @@ REFERS_TO = {CLUSTER: (ENDPOINT,), LISTENER: (SECRET, ROUTE)}
 def everything(clusters: dict[str, str], listener: str) -> ResourceSet:
     """Also has the listener's secret, and its routes, which lead to all clusters: the body says which."""
     body = " ".join(sorted(clusters)).encode()
-    secret = Resource(SECRET, "listener", listener, b"")
-    routes = Resource(ROUTE, "listener", f"{listener}: {body!r}", body)
+    secret = XdsResource(SECRET, "listener", listener, b"")
+    routes = XdsResource(ROUTE, "listener", f"{listener}: {body!r}", body)
     by_type = target(clusters, listener).by_type
     return ResourceSet({**by_type, SECRET: {"listener": secret}, ROUTE: {"listener": routes}})
 
@@ -305,7 +305,7 @@ def test_envoy_ends_with_the_last_target_and_never_has_a_route_to_nowhere(
 ) -> None:
     """A model of Envoy acknowledges late and in any order."""
     subscriptions = Subscriptions()
-    has: dict[str, dict[str, Resource]] = {url: {} for url in SENDING_ORDER}
+    has: dict[str, dict[str, XdsResource]] = {url: {} for url in SENDING_ORDER}
     for type_url in (CLUSTER, LISTENER):
         handle(subscriptions, DeltaRequest(type_url))
     unanswered: list[DeltaResponse] = []

@@ -7,14 +7,14 @@ import random
 from proconsul.raft.core.log import Log, MemoryLogStore
 from proconsul.raft.core.machine import Raft
 from proconsul.raft.core.types import (
-    Channel,
     Config,
     Diverged,
     HardState,
-    Output,
+    RaftOutput,
     Reply,
     Role,
     Send,
+    SendMode,
     SnapshotMeta,
 )
 from proconsul.wire.raft import (
@@ -24,16 +24,16 @@ from proconsul.wire.raft import (
     Entry,
     InstallSnapshotRequest,
     LogType,
+    RaftPeer,
+    RaftResponse,
     RequestVoteRequest,
     RequestVoteResponse,
-    Response,
-    Server,
     Suffrage,
     TimeoutNowRequest,
     encode_configuration,
 )
 
-THREE = Configuration(tuple(Server(Suffrage.VOTER, i, i) for i in "abc"))
+THREE = Configuration(tuple(RaftPeer(Suffrage.VOTER, i, i) for i in "abc"))
 OUTSIDE = SnapshotMeta(1000, 2, THREE, 1)
 
 
@@ -54,7 +54,7 @@ def _server(
     return raft
 
 
-def _outputs(raft: Raft, now: float) -> list[Output]:
+def _outputs(raft: Raft, now: float) -> list[RaftOutput]:
     found = []
     while (out := raft.take_output()) is not None:
         found.append(out)
@@ -63,11 +63,11 @@ def _outputs(raft: Raft, now: float) -> list[Output]:
     return found
 
 
-def _sent(found: list[Output]) -> list[Send]:
+def _sent(found: list[RaftOutput]) -> list[Send]:
     return [s for o in found for s in (*o.send, *o.send_durable) if isinstance(s, Send)]
 
 
-def _replies(found: list[Output]) -> list[Response | None]:
+def _replies(found: list[RaftOutput]) -> list[RaftResponse | None]:
     return [s.response for o in found for s in (*o.send, *o.send_durable) if isinstance(s, Reply)]
 
 
@@ -129,7 +129,7 @@ def _request(leader: Raft, follower: Raft, until: float) -> list[str]:
                 last = send.request.prev_log_index + len(send.request.entries or ())
                 response = AppendEntriesResponse(3, last, success=True)
                 leader.response(send.rid, response, now)
-            elif send.server_id == "a" and send.channel is Channel.SNAPSHOT:
+            elif send.server_id == "a" and send.channel is SendMode.SNAPSHOT:
                 log = leader.state.log
                 meta = SnapshotMeta(log.snapshot_index, log.snapshot_term, THREE, 1)
                 if follower.snapshot_wanted(meta):

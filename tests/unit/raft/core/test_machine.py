@@ -14,7 +14,7 @@ from proconsul.raft.core.types import (
     ConfigurationError,
     HardState,
     NotLeader,
-    Output,
+    RaftOutput,
     Reply,
     Role,
     Send,
@@ -27,12 +27,12 @@ from proconsul.wire.raft import (
     Entry,
     InstallSnapshotRequest,
     LogType,
-    Request,
+    RaftPeer,
+    RaftRequest,
     RequestPreVoteRequest,
     RequestPreVoteResponse,
     RequestVoteRequest,
     RequestVoteResponse,
-    Server,
     Suffrage,
     TimeoutNowRequest,
     encode_configuration,
@@ -44,7 +44,7 @@ def _machine() -> Raft:
     return Raft(Config(), "a", "a:1", log, HardState(), None, random.Random(1))
 
 
-def _outputs(raft: Raft, *, durable: bool = True, now: float = 0.0) -> list[Output]:
+def _outputs(raft: Raft, *, durable: bool = True, now: float = 0.0) -> list[RaftOutput]:
     outputs = []
     while (out := raft.take_output()) is not None:
         outputs.append(out)
@@ -54,10 +54,10 @@ def _outputs(raft: Raft, *, durable: bool = True, now: float = 0.0) -> list[Outp
 
 
 def _three() -> Configuration:
-    return Configuration(tuple(Server(Suffrage.VOTER, i, f"{i}:1") for i in "abc"))
+    return Configuration(tuple(RaftPeer(Suffrage.VOTER, i, f"{i}:1") for i in "abc"))
 
 
-def _replies(outputs: list[Output]) -> list[Reply]:
+def _replies(outputs: list[RaftOutput]) -> list[Reply]:
     return [r for o in outputs for r in (*o.send, *o.send_durable) if isinstance(r, Reply)]
 
 
@@ -73,7 +73,7 @@ def _respond_to_pre_votes(raft: Raft, now: float, *, granted: bool) -> None:
 def test_a_lone_voter_leads_as_soon_as_its_vote_is_durable() -> None:
     raft = _machine()
     raft.start(0.0)
-    raft.bootstrap(Configuration((Server(Suffrage.VOTER, "a", "a:1"),)), 0.0)
+    raft.bootstrap(Configuration((RaftPeer(Suffrage.VOTER, "a", "a:1"),)), 0.0)
     (out,) = _outputs(raft, durable=False)
     assert raft.state.role is Role.CANDIDATE
     raft.persisted(out.seq, 0.0)
@@ -87,7 +87,7 @@ def test_a_lone_voter_leads_as_soon_as_its_vote_is_durable() -> None:
 def test_nothing_commits_before_it_is_durable() -> None:
     raft = _machine()
     raft.start(0.0)
-    raft.bootstrap(Configuration((Server(Suffrage.VOTER, "a", "a:1"),)), 0.0)
+    raft.bootstrap(Configuration((RaftPeer(Suffrage.VOTER, "a", "a:1"),)), 0.0)
     _outputs(raft)
     index = raft.propose([(LogType.COMMAND, b"x")], 1.0)
     (out,) = _outputs(raft, durable=False)
@@ -172,7 +172,9 @@ def test_a_dead_leader_is_succeeded_before_its_silence_is_noticed() -> None:
         InstallSnapshotRequest(2, b"c:1", 9, 2, encode_configuration(_three()), 1, 0),
     ],
 )
-def test_an_election_after_others_does_not_claim_that_the_leader_is_gone(heard: Request) -> None:
+def test_an_election_after_others_does_not_claim_that_the_leader_is_gone(
+    heard: RaftRequest,
+) -> None:
     raft = _machine()
     raft.bootstrap(_three(), 0.0)
     raft.request(0, AppendEntriesRequest(2, b"b:1"), 0.5)
@@ -272,7 +274,7 @@ def test_a_log_that_does_not_reach_back_to_its_snapshot_names_the_remedy() -> No
 def test_a_server_that_was_never_reached_gets_one_entry_until_it_answers() -> None:
     raft = _machine()
     raft.start(0.0)
-    raft.bootstrap(Configuration((Server(Suffrage.VOTER, "a", "a:1"),)), 0.0)
+    raft.bootstrap(Configuration((RaftPeer(Suffrage.VOTER, "a", "a:1"),)), 0.0)
     _outputs(raft)
 
     def appends() -> list[tuple[int, int]]:

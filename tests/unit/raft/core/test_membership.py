@@ -6,10 +6,10 @@ import pytest
 
 from proconsul.raft.core.membership import Change, changed, quorum
 from proconsul.raft.core.types import ConfigurationError
-from proconsul.wire.raft import Configuration, Server, Suffrage
+from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 
 VOTER, NONVOTER = Suffrage.VOTER, Suffrage.NONVOTER
-TWO = Configuration((Server(VOTER, "a", "1"), Server(NONVOTER, "b", "2")))
+TWO = Configuration((RaftPeer(VOTER, "a", "1"), RaftPeer(NONVOTER, "b", "2")))
 
 
 @pytest.mark.parametrize(

@@ -9,17 +9,17 @@ import pytest
 from proconsul.raft.core.log import Log, MemoryLogStore
 from proconsul.raft.core.machine import ROUNDS_TO_BE_FOUND, Raft
 from proconsul.raft.core.pre_vote import liveness_probe
-from proconsul.raft.core.types import Config, HardState, Output, Reply, Role, RoleChanged, Send
+from proconsul.raft.core.types import Config, HardState, RaftOutput, Reply, Role, RoleChanged, Send
 from proconsul.wire.raft import (
     AppendEntriesRequest,
     Configuration,
     Entry,
     LogType,
+    RaftPeer,
     RequestPreVoteRequest,
     RequestPreVoteResponse,
     RequestVoteRequest,
     RequestVoteResponse,
-    Server,
     Suffrage,
     TimeoutNowRequest,
     encode_configuration,
@@ -32,7 +32,7 @@ UNAWARE = RequestVoteResponse(TERM, granted=False)
 
 def _server(voters: str = "abc", config: Config | None = None) -> Raft:
     """Server "a" in term 4, with an entry of that term; its leader is "b"."""
-    members = Configuration(tuple(Server(Suffrage.VOTER, i, f"{i}:1") for i in voters))
+    members = Configuration(tuple(RaftPeer(Suffrage.VOTER, i, f"{i}:1") for i in voters))
     entries = [
         Entry(1, 1, LogType.CONFIGURATION, encode_configuration(members)),
         Entry(2, TERM, LogType.COMMAND, b""),
@@ -45,7 +45,7 @@ def _server(voters: str = "abc", config: Config | None = None) -> Raft:
     return raft
 
 
-def _outputs(raft: Raft, now: float = 0.0) -> list[Output]:
+def _outputs(raft: Raft, now: float = 0.0) -> list[RaftOutput]:
     found = []
     while (out := raft.take_output()) is not None:
         found.append(out)

@@ -8,23 +8,23 @@ import pytest
 
 from proconsul.raft.core.log import Log, MemoryLogStore
 from proconsul.raft.core.machine import Raft
-from proconsul.raft.core.types import Config, HardState, Output, Reply, Role, Send, SnapshotMeta
+from proconsul.raft.core.types import Config, HardState, RaftOutput, Reply, Role, Send, SnapshotMeta
 from proconsul.wire.raft import (
     AppendEntriesRequest,
     AppendEntriesResponse,
     Configuration,
     Entry,
     LogType,
+    RaftPeer,
+    RaftResponse,
     RequestPreVoteResponse,
     RequestVoteResponse,
-    Response,
-    Server,
     Suffrage,
     TimeoutNowRequest,
     encode_configuration,
 )
 
-THREE = Configuration(tuple(Server(Suffrage.VOTER, i, i) for i in "abc"))
+THREE = Configuration(tuple(RaftPeer(Suffrage.VOTER, i, i) for i in "abc"))
 
 
 def _entries(first: int, *terms: int) -> list[Entry]:
@@ -41,7 +41,7 @@ def _server(*terms: int, config: Config | None = None) -> Raft:
     return raft
 
 
-def _outputs(raft: Raft, now: float = 0.0) -> list[Output]:
+def _outputs(raft: Raft, now: float = 0.0) -> list[RaftOutput]:
     outputs = []
     while (out := raft.take_output()) is not None:
         outputs.append(out)
@@ -134,7 +134,7 @@ def test_no_single_response_uses_up_the_terms(role: Role) -> None:
     assert sends
     for send in sends:
         if isinstance(send.request, AppendEntriesRequest):
-            response: Response = AppendEntriesResponse(last, 0, success=False)
+            response: RaftResponse = AppendEntriesResponse(last, 0, success=False)
         else:
             response = RequestPreVoteResponse(last, granted=False)
         raft.response(send.rid, response, 1.0)

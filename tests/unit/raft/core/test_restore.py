@@ -10,32 +10,32 @@ from proconsul.raft.core.log import Log, MemoryLogStore
 from proconsul.raft.core.machine import Raft
 from proconsul.raft.core.membership import Change
 from proconsul.raft.core.types import (
-    Channel,
     Config,
     ConfigurationError,
     HardState,
     NotLeader,
-    Output,
+    RaftOutput,
     RestoreInProgress,
     Role,
     Send,
+    SendMode,
 )
 from proconsul.wire.raft import (
     AppendEntriesRequest,
     AppendEntriesResponse,
     Configuration,
     LogType,
+    RaftPeer,
     RequestPreVoteResponse,
     RequestVoteResponse,
-    Server,
     Suffrage,
     TimeoutNowRequest,
 )
 
-THREE = Configuration(tuple(Server(Suffrage.VOTER, i, f"{i}:1") for i in "abc"))
+THREE = Configuration(tuple(RaftPeer(Suffrage.VOTER, i, f"{i}:1") for i in "abc"))
 
 
-def outputs(raft: Raft) -> list[Output]:
+def outputs(raft: Raft) -> list[RaftOutput]:
     found = []
     while (out := raft.take_output()) is not None:
         found.append(out)
@@ -44,11 +44,11 @@ def outputs(raft: Raft) -> list[Output]:
     return found
 
 
-def sends(found: list[Output]) -> list[Send]:
+def sends(found: list[RaftOutput]) -> list[Send]:
     return [s for o in found for s in (*o.send, *o.send_durable) if isinstance(s, Send)]
 
 
-def respond(raft: Raft, found: list[Output], *names: str) -> None:
+def respond(raft: Raft, found: list[RaftOutput], *names: str) -> None:
     """Followers take whatever entries they were sent."""
     for send in sends(found):
         request = send.request
@@ -110,7 +110,7 @@ def test_followers_are_sent_the_snapshot_and_then_the_noop() -> None:
     assert raft.state.commit_index == 101
     # Whatever a follower has, an entry of the old log is asked for: it gets the snapshot.
     for _ in range(20):
-        snapshots = [s for s in sends(found) if s.channel is Channel.SNAPSHOT]
+        snapshots = [s for s in sends(found) if s.channel is SendMode.SNAPSHOT]
         if snapshots:
             break
         respond(raft, found, "b", "c")
@@ -173,10 +173,10 @@ def test_responses_that_were_in_flight_begin_no_further_snapshots() -> None:
     raft.restored(meta, 0.0)
     found = outputs(raft)
     for send in in_flight[:-1]:
-        respond(raft, [Output(0, send=[send])], "c")
+        respond(raft, [RaftOutput(0, send=[send])], "c")
     raft.failed(in_flight[-1].rid, 0.0)
     found += outputs(raft)
-    (snapshot,) = [s for s in sends(found) if s.channel is Channel.SNAPSHOT and s.server_id == "c"]
+    (snapshot,) = [s for s in sends(found) if s.channel is SendMode.SNAPSHOT and s.server_id == "c"]
     raft.snapshot_sent(snapshot.rid, raft.state.term, True, meta.index, 0.0)
     respond(raft, outputs(raft), "c")
     assert raft.state.commit_index == meta.index + 1
@@ -189,7 +189,7 @@ def test_a_snapshot_from_outside_that_was_not_restored_counts_for_nothing() -> N
     found = outputs(raft)
     (append,) = [s for s in sends(found) if s.server_id == "c"]
     raft.response(append.rid, AppendEntriesResponse(raft.state.term, 0, False, True), 0.0)
-    (snapshot,) = [s for s in sends(outputs(raft)) if s.channel is Channel.SNAPSHOT]
+    (snapshot,) = [s for s in sends(outputs(raft)) if s.channel is SendMode.SNAPSHOT]
     meta = raft.begin_restore(5000)
     raft.snapshot_sent(snapshot.rid, raft.state.term, True, meta.index, 0.0)
     raft.cancel_restore(meta)

@@ -15,11 +15,16 @@ from proconsul.cluster.rate import RateLimiter
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.messages import MessageType
-from proconsul.federation.replicator import Progress, RateLimits, ReplicationStatus, Source
+from proconsul.federation.replicator import (
+    RateLimits,
+    ReplicationSource,
+    ReplicationStatus,
+    RoundProgress,
+)
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.server.acl import replication as acl
-from proconsul.server.acl.replicated import Policies, Roles
+from proconsul.server.acl.replicated import ReplicatedPolicies, ReplicatedRoles
 from proconsul.state.table import POLICIES, ROLES
 from proconsul.util.steps import run_to_completion
 
@@ -65,7 +70,7 @@ class Secondary(AclInMemory):
         self.tokens: list[t.ACLToken] = []
         self.primary_index = 7
         self.server.call_datacenter = self.call
-        self.server.primary.source = lambda: Source(
+        self.server.primary.source = lambda: ReplicationSource(
             self.server.config.replication_token, self.server.primary_appeared
         )
         self.rows = self.system.rows
@@ -161,8 +166,8 @@ def test_a_missing_token_is_reported_and_nothing_is_asked() -> None:
     assert secondary.calls == []
 
 
-def _progress() -> Progress:
-    return Progress(ReplicationStatus(), RateLimiter(100.0, 10), logging.getLogger())
+def _progress() -> RoundProgress:
+    return RoundProgress(ReplicationStatus(), RateLimiter(100.0, 10), logging.getLogger())
 
 
 def test_policies_that_change_names_with_each_other_are_followed() -> None:
@@ -170,7 +175,7 @@ def test_policies_that_change_names_with_each_other_are_followed() -> None:
 
     async def test() -> None:
         secondary = Secondary()
-        policies = acl.AclReplica(secondary.server, Policies(secondary.server))
+        policies = acl.AclReplica(secondary.server, ReplicatedPolicies(secondary.server))
         one, two = (
             t.ACLPolicy(id=_id(n), name=f"p{n}", rules=f"# {n}", modify_index=5) for n in (1, 2)
         )
@@ -189,11 +194,11 @@ def test_policies_that_change_names_with_each_other_are_followed() -> None:
 def test_a_role_takes_the_name_of_another() -> None:
     async def test() -> None:
         secondary = Secondary()
-        roles = acl.AclReplica(secondary.server, Roles(secondary.server))
+        roles = acl.AclReplica(secondary.server, ReplicatedRoles(secondary.server))
         before = [t.ACLRole(id=_id(n), name=f"r{n}", modify_index=5).hashed() for n in (1, 2)]
         after = [replace(before[0], name="r2").hashed(), replace(before[1], name="r3").hashed()]
         for rows in (before, after):
-            await roles.commit(acl.Changes([], rows), 0, _progress())
+            await roles.commit(acl.AclChanges([], rows), 0, _progress())
             assert [row.name for row in run_to_completion(secondary.rows.all(ROLES)).value] == [
                 r.name for r in rows
             ]

@@ -15,12 +15,12 @@ from proconsul.domain import connect as ca
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.domain.spiffe import AgentId, ServiceId
+from proconsul.domain.spiffe import AgentId, SpiffeServiceId
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
 from proconsul.rpc.insecure import only_insecure
 from proconsul.rpc.table import Call, Method
-from proconsul.server.ca.endpoints import AutoEncrypt, ConnectCa
+from proconsul.server.ca.endpoints import AutoEncryptEndpoints, ConnectCa
 from proconsul.util.errors import ProconsulError
 
 SIGNED = ca.IssuedCert(cert_pem="signed")
@@ -52,12 +52,12 @@ class Authority:
     async def sign_intermediate(self, _request_pem: str) -> str:
         return "intermediate"
 
-    async def identify(self, request_pem: str) -> ServiceId | AgentId:
+    async def identify(self, request_pem: str) -> SpiffeServiceId | AgentId:
         if request_pem == "service":
-            return ServiceId("x.consul", "default", "dc1", "web")
+            return SpiffeServiceId("x.consul", "default", "dc1", "web")
         return AgentId("x.consul", "dc1", "node")
 
-    async def sign(self, _request_pem: str, _identity: ServiceId | AgentId) -> ca.IssuedCert:
+    async def sign(self, _request_pem: str, _identity: SpiffeServiceId | AgentId) -> ca.IssuedCert:
         return SIGNED
 
 
@@ -164,10 +164,10 @@ def test_auto_encrypt_asks_the_leader_with_the_callers_token() -> None:
             else ca.IndexedCARoots(trust_domain="x.consul")
         )
 
-    def auto_encrypt(**settings: bool) -> AutoEncrypt:
+    def auto_encrypt(**settings: bool) -> AutoEncryptEndpoints:
         context = server(**settings)
         context.call = ask
-        return AutoEncrypt(context, SimpleNamespace(agent_cas=["CA"]))  # type: ignore[arg-type]
+        return AutoEncryptEndpoints(context, SimpleNamespace(agent_cas=["CA"]))  # type: ignore[arg-type]
 
     endpoints = auto_encrypt()
     request = ca.CASignRequest(datacenter="dc1", csr="agent", token="secret")
@@ -200,5 +200,5 @@ def test_auto_encrypt_gives_out_no_certificate_of_a_service() -> None:
     context = server()
     context.call = ask
     assert "must be an agent ID" in _outcome(
-        AutoEncrypt(context, None).sign(ca.CASignRequest(), _call(""))
+        AutoEncryptEndpoints(context, None).sign(ca.CASignRequest(), _call(""))
     )

@@ -24,7 +24,7 @@ from msgspec.structs import replace
 from proconsul.domain import connect as ca
 from proconsul.domain.ca_config import AuthorityConfig
 from proconsul.domain.messages import MessageType
-from proconsul.domain.spiffe import AgentId, ServiceId, SigningId
+from proconsul.domain.spiffe import AgentId, SigningId, SpiffeServiceId
 from proconsul.pki.certificates import facts_of, key_pem_of, load_certificate
 from proconsul.pki.mesh_keys import generate
 from proconsul.runtime.clients import client
@@ -123,12 +123,24 @@ def test_an_agent_gets_its_trust_domain_corrected() -> None:
 @pytest.mark.parametrize(
     ("identity", "names", "refusal"),
     [
-        (ServiceId("other.consul", "default", "dc1", "web"), (), "different trust domain"),
-        (ServiceId(f"{CLUSTER}.consul", "default", "dc2", "web"), (), "different datacenter: dc2"),
-        (ServiceId(f"{CLUSTER}.consul", "other", "dc1", "web"), (), "the namespace other"),
-        (ServiceId(f"{CLUSTER}.consul", "Default", "dc1", "web"), (), "the namespace Default"),
-        (ServiceId(f"{CLUSTER}.consul/ap/x", "default", "dc1", "web"), (), "expected format"),
-        (ServiceId(f"x@{CLUSTER}.consul", "default", "dc1", "web"), (), "different trust domain"),
+        (SpiffeServiceId("other.consul", "default", "dc1", "web"), (), "different trust domain"),
+        (
+            SpiffeServiceId(f"{CLUSTER}.consul", "default", "dc2", "web"),
+            (),
+            "different datacenter: dc2",
+        ),
+        (SpiffeServiceId(f"{CLUSTER}.consul", "other", "dc1", "web"), (), "the namespace other"),
+        (
+            SpiffeServiceId(f"{CLUSTER}.consul", "Default", "dc1", "web"),
+            (),
+            "the namespace Default",
+        ),
+        (SpiffeServiceId(f"{CLUSTER}.consul/ap/x", "default", "dc1", "web"), (), "expected format"),
+        (
+            SpiffeServiceId(f"x@{CLUSTER}.consul", "default", "dc1", "web"),
+            (),
+            "different trust domain",
+        ),
         (AgentId("unknown", "dc1", "n/svc/web"), (), "expected format"),
         (AgentId("unknown", "dc9", "n"), (), "different datacenter: dc9"),
         (AgentId("unknown", "dc1", "n"), ("server.dc1.consul",), "names of servers"),
@@ -197,7 +209,7 @@ def test_a_leaf_has_the_names_that_were_evaluated_and_no_others() -> None:
         primary = await made_primary()
         names = ("WEB.Service.Consul.", "web.service.consul", "*.ingress.dc1.consul")
         leaf, _ = await primary.issue(
-            ServiceId(f"{CLUSTER}.consul", "default", "dc1", "web"), *names
+            SpiffeServiceId(f"{CLUSTER}.consul", "default", "dc1", "web"), *names
         )
         found = x509.load_pem_x509_certificate(leaf.cert_pem.encode()).extensions
         shown = found.get_extension_for_class(x509.SubjectAlternativeName).value

@@ -28,7 +28,7 @@ from proconsul.server.tags import server_tags
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing import virtual_time
 from proconsul.testing.waiting import until
-from proconsul.wire.raft import Configuration, Server, Suffrage
+from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 
 SECOND = 1_000_000_000
 
@@ -38,14 +38,14 @@ def _member(name: str, status: MemberStatus = MemberStatus.ALIVE, **tags: str) -
     return Member(name, ("127.0.0.1", 8301), {**known, **tags}, status, 1, 5, 2, 2, 5, 4)
 
 
-def _peer(member: Member, suffrage: Suffrage = Suffrage.VOTER) -> Server:
-    return Server(suffrage, member.tags["id"], f"127.0.0.1:{member.tags['port']}")
+def _peer(member: Member, suffrage: Suffrage = Suffrage.VOTER) -> RaftPeer:
+    return RaftPeer(suffrage, member.tags["id"], f"127.0.0.1:{member.tags['port']}")
 
 
 class _Cluster:
     """What `Autopilot` uses of a server; the first member is itself, and leads."""
 
-    def __init__(self, members: list[Member], peers: list[Server]) -> None:
+    def __init__(self, members: list[Member], peers: list[RaftPeer]) -> None:
         self.members, self.peers = members, peers
         self.config = SimpleNamespace(identity=server_config("s1").identity)
         self.settings = replace(DEFAULT_AUTOPILOT, server_stabilization_time_ns=10 * SECOND)

@@ -14,7 +14,7 @@ from proconsul.domain.acl.authorizer import AllowAll, Authorizer
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.rpc import methods
-from proconsul.rpc.dialer import Hop, HopError
+from proconsul.rpc.dialer import DialStage, HopError
 from proconsul.rpc.outcome import may_repeat
 from proconsul.rpc.table import Call, EndpointTable, Method
 from proconsul.server.operator.gossip_ops import GossipOps
@@ -46,7 +46,7 @@ class Gossip(GossipOps):
         assert method == methods.INTERNAL_KEYRING_OPERATION
         assert request.forwarded
         if datacenter == self._broken:
-            raise HopError(Hop.DIAL, datacenter, "unreachable")
+            raise HopError(DialStage.DIAL, datacenter, "unreachable")
         return ops.KeyringResponses(responses=[ops.KeyringResponse(datacenter=datacenter)])
 
     async def user_event(self, name: str, payload: bytes) -> None:
@@ -79,7 +79,7 @@ def test_a_datacenter_that_cannot_be_asked_fails_all_and_nothing_is_repeated() -
         keyring(Gossip(broken="dc3"))
     method = methods.INTERNAL_KEYRING_OPERATION
     assert not may_repeat(method, caught.value)
-    assert may_repeat(method, HopError(Hop.DIAL, "dc3", "unreachable"))
+    assert may_repeat(method, HopError(DialStage.DIAL, "dc3", "unreachable"))
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ from server_support import running, server_config
 
 from proconsul.domain.kv import KV_SET, DirEntry, KVSRequest
 from proconsul.domain.messages import MessageType, encode_command
-from proconsul.raft.core.types import HardState, Output
+from proconsul.raft.core.types import HardState, RaftOutput
 from proconsul.raft.snapshots import FileSnapshotStore
 from proconsul.raft.store import LmdbStore
 from proconsul.server.operator import peers_file
@@ -22,11 +22,17 @@ from proconsul.server.server import Server
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ConfigError
-from proconsul.wire.raft import Configuration, Entry, LogType, Suffrage, encode_configuration
-from proconsul.wire.raft import Server as RaftServer
+from proconsul.wire.raft import (
+    Configuration,
+    Entry,
+    LogType,
+    RaftPeer,
+    Suffrage,
+    encode_configuration,
+)
 
 THREE = Configuration(
-    tuple(RaftServer(Suffrage.VOTER, f"id{i}", f"10.0.0.{i}:8300") for i in (1, 2, 3))
+    tuple(RaftPeer(Suffrage.VOTER, f"id{i}", f"10.0.0.{i}:8300") for i in (1, 2, 3))
 )
 Disk = tuple[LmdbStore, FileSnapshotStore]
 
@@ -53,7 +59,7 @@ def filled(store: LmdbStore) -> None:
         Entry(3, 2, LogType.NOOP, b""),
         write("b", 4),
     ]
-    store.write([Output(1, hard_state=HardState(2, 2, b"x"), append=entries)])
+    store.write([RaftOutput(1, hard_state=HardState(2, 2, b"x"), append=entries)])
 
 
 def order(path: Path, peers: Any) -> None:

@@ -16,7 +16,7 @@ from proconsul.domain.operator import DEFAULT_AUTOPILOT
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.server.operator.raft_members import RaftMembers
 from proconsul.server.tags import server_tags
-from proconsul.wire.raft import Configuration, Server, Suffrage
+from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 
 
 def _member(name: str, status: MemberStatus = MemberStatus.ALIVE, **tags: str) -> Member:
@@ -24,15 +24,15 @@ def _member(name: str, status: MemberStatus = MemberStatus.ALIVE, **tags: str) -
     return Member(name, ("127.0.0.1", 8301), {**known, **tags}, status, 1, 5, 2, 2, 5, 4)
 
 
-def _peer(member: Member, suffrage: Suffrage = Suffrage.VOTER) -> Server:
+def _peer(member: Member, suffrage: Suffrage = Suffrage.VOTER) -> RaftPeer:
     port = member.tags["port"]
-    return Server(suffrage, member.tags["id"], f"127.0.0.1:{port}")
+    return RaftPeer(suffrage, member.tags["id"], f"127.0.0.1:{port}")
 
 
 class _Server:
     """What `RaftMembers` uses of a server; s1 is itself."""
 
-    def __init__(self, members: list[Member], peers: list[Server]) -> None:
+    def __init__(self, members: list[Member], peers: list[RaftPeer]) -> None:
         config = server_config("s1")
         # Its address is what it was started with.
         advertised = ("127.0.0.1", int(members[0].tags["port"]))
@@ -161,7 +161,7 @@ def test_a_server_at_the_address_of_one_that_seems_alive_waits_until_gossip_know
 
 def test_a_leader_that_moved_corrects_its_own_address() -> None:
     one = _member("s1")
-    server = _Server([one], [Server(Suffrage.VOTER, one.tags["id"], "10.0.0.9:8300")])
+    server = _Server([one], [RaftPeer(Suffrage.VOTER, one.tags["id"], "10.0.0.9:8300")])
     asyncio.run(_rules(server).joined(_meta(one)))
     assert server.done == [("add", one.tags["id"])]
 

@@ -28,7 +28,7 @@ from proconsul.domain.operator import SnapshotOp, SnapshotRequest
 from proconsul.raft.node import RestoreUndecided
 from proconsul.raft.snapshot_archive import ArchiveError
 from proconsul.raft.snapshots import SnapshotError
-from proconsul.rpc.dialer import Destination, Hop, HopError, Purpose
+from proconsul.rpc.dialer import Destination, DialStage, HopError, Purpose
 from proconsul.rpc.snapshot_stream import nothing
 from proconsul.server.operator import snapshots
 from proconsul.server.operator.snapshots import Snapshots
@@ -74,7 +74,7 @@ class _Dialer:
     async def dial(self, to: Destination, purpose: Purpose, _deadline: float) -> Any:
         assert purpose is Purpose.RPC_SNAPSHOT
         self.tried.append(to.node)
-        raise HopError(Hop.DIAL, to.datacenter, "nobody there")
+        raise HopError(DialStage.DIAL, to.datacenter, "nobody there")
 
 
 def _fails(

@@ -20,7 +20,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.session import Session, SessionRequest
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, EndpointTable, Method
-from proconsul.server.queries.endpoints import PreparedQueries, prepared_queries
+from proconsul.server.queries.endpoints import PreparedQueryEndpoints, prepared_queries
 from proconsul.server.queries.execution import QueryNotFoundError
 from proconsul.server.reads import RequestError
 from proconsul.util.errors import ProconsulError
@@ -241,7 +241,7 @@ def test_a_query_that_changes_hands_while_a_template_is_checked_is_not_overwritt
         renamed = q.PreparedQueryRequest(op=q.UPDATE, query=replace(stored, name="db"))
         await server.apply(MessageType.PREPARED_QUERY, renamed)
 
-    monkeypatch.setattr(PreparedQueries, "_check_template", slowly)
+    monkeypatch.setattr(PreparedQueryEndpoints, "_check_template", slowly)
     with pytest.raises(PermissionDeniedError):
         server.call(
             methods.PREPARED_QUERY_APPLY,

@@ -7,9 +7,9 @@ from typing import Any
 
 from proconsul.cluster.discovery.cloud.base import (
     PAGES_MAX,
+    ApiEndpoint,
     Args,
     CloudProvider,
-    Endpoint,
     Secrets,
     arg_or_env,
     driver,
@@ -36,7 +36,7 @@ _HELP = """Amazon AWS:
 """
 
 
-def _look_up(args: Args, endpoint: Endpoint | None, secrets: Secrets) -> list[str]:
+def _look_up(args: Args, endpoint: ApiEndpoint | None, secrets: Secrets) -> list[str]:
     if args.get("service", "ec2") == "ecs":
         raise DiscoveryError("service ecs is not supported, use ec2")
     key, secret, token = _credentials(args)

@@ -13,9 +13,9 @@ from urllib.parse import parse_qsl, urlsplit
 from proconsul.cluster.discovery.cloud.base import (
     PAGES_MAX,
     REQUEST_S_MAX,
+    ApiEndpoint,
     Args,
     CloudProvider,
-    Endpoint,
     Secrets,
     arg_or_env,
     reach,
@@ -47,7 +47,7 @@ _HELP = """Microsoft Azure:
 """
 
 
-def _look_up(args: Args, endpoint: Endpoint | None, secrets: Secrets) -> list[str]:
+def _look_up(args: Args, endpoint: ApiEndpoint | None, secrets: Secrets) -> list[str]:
     tag = (args.get("tag_name", ""), args.get("tag_value", ""))
     group, scale_set = args.get("resource_group", ""), args.get("vm_scale_set", "")
     subscription = arg_or_env(args, "subscription_id", "ARM_SUBSCRIPTION_ID")
@@ -80,7 +80,7 @@ def _look_up(args: Args, endpoint: Endpoint | None, secrets: Secrets) -> list[st
     return out
 
 
-def _connect(args: Args, endpoint: Endpoint | None) -> Any:
+def _connect(args: Args, endpoint: ApiEndpoint | None) -> Any:
     """Returns a connected libcloud connection. Raises libcloud's errors if the credentials are refused."""
     from libcloud.common.azure_arm import AzureBaseDriver, AzureResourceManagementConnection
     from libcloud.http import LibcloudConnection

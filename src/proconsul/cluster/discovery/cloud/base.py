@@ -33,7 +33,7 @@ Secrets = list[str]
 """Secrets that a lookup learns, such as tokens of roles. They are removed from its errors."""
 
 
-class Endpoint(Struct, frozen=True):
+class ApiEndpoint(Struct, frozen=True):
     """An address to use instead of the API's public one, for private clouds and tests."""
 
     host: str
@@ -41,7 +41,7 @@ class Endpoint(Struct, frozen=True):
     is_secure: bool
 
     @classmethod
-    def of(cls, url: str) -> Endpoint | None:
+    def of(cls, url: str) -> ApiEndpoint | None:
         """Parses a URL. Returns None for an empty one. Raises `DiscoveryError`."""
         if not url:
             return None
@@ -56,7 +56,7 @@ class Endpoint(Struct, frozen=True):
         return cls(parts.hostname, port or (443 if is_secure else 80), is_secure)
 
 
-LookUp = Callable[[Args, Endpoint | None, Secrets], list[str]]
+LookUp = Callable[[Args, ApiEndpoint | None, Secrets], list[str]]
 
 
 class CloudProvider(Struct, frozen=True):
@@ -95,7 +95,7 @@ class CloudProvider(Struct, frozen=True):
         secrets: Secrets = [value for key, value in args.items() if is_secret(key)]
         secrets += [os.environ.get(key, "") for key in self.environment]
         try:
-            endpoint = Endpoint.of(args.get("endpoint", "") or self.endpoint)
+            endpoint = ApiEndpoint.of(args.get("endpoint", "") or self.endpoint)
             return self.look_up(args, endpoint, secrets)
         except DiscoveryError as error:
             text = str(error)
@@ -190,7 +190,7 @@ def scrubbed(text: str, secrets: Secrets) -> str:
     return text if len(text) <= ERROR_CHARS_MAX else text[:ERROR_CHARS_MAX] + " ..."
 
 
-def driver(kind: str, endpoint: Endpoint | None, *args: Any, **options: Any) -> Any:
+def driver(kind: str, endpoint: ApiEndpoint | None, *args: Any, **options: Any) -> Any:
     """Creates libcloud's driver `kind`, which uses `endpoint` if it is given.
 
     Works only for drivers that send nothing when they are created.
@@ -208,7 +208,7 @@ def driver(kind: str, endpoint: Endpoint | None, *args: Any, **options: Any) -> 
     return made
 
 
-def reach(endpoint: Endpoint | None) -> dict[str, Any]:
+def reach(endpoint: ApiEndpoint | None) -> dict[str, Any]:
     """Returns the arguments that make a libcloud connection use `endpoint`, with a time limit."""
     if endpoint is None:
         return {"secure": True, "timeout": REQUEST_S_MAX}

@@ -16,9 +16,9 @@ from typing import Any
 
 from proconsul.cluster.discovery.cloud.base import (
     PAGES_MAX,
+    ApiEndpoint,
     Args,
     CloudProvider,
-    Endpoint,
     Secrets,
     arg_or_env,
     reach,
@@ -47,7 +47,7 @@ _HELP = """Google Cloud:
 """
 
 
-def _look_up(args: Args, endpoint: Endpoint | None, secrets: Secrets) -> list[str]:
+def _look_up(args: Args, endpoint: ApiEndpoint | None, secrets: Secrets) -> list[str]:
     tag, key, value = (args.get(name, "") for name in ("tag_value", "label_key", "label_value"))
     if not tag and not key:
         raise DiscoveryError("tag_value or label_key must be provided")
@@ -65,7 +65,7 @@ def _look_up(args: Args, endpoint: Endpoint | None, secrets: Secrets) -> list[st
 
 
 def _connect(
-    project: str, account: dict[str, Any] | None, endpoint: Endpoint | None, secrets: Secrets
+    project: str, account: dict[str, Any] | None, endpoint: ApiEndpoint | None, secrets: Secrets
 ) -> Any:
     from libcloud.compute.drivers.gce import GCEConnection, GCENodeDriver
 

@@ -7,9 +7,9 @@ from typing import Any
 
 from proconsul.cluster.discovery.cloud.base import (
     PAGES_MAX,
+    ApiEndpoint,
     Args,
     CloudProvider,
-    Endpoint,
     Secrets,
     arg_or_env,
     driver,
@@ -45,7 +45,7 @@ _PACKET_HELP = """Equinix Metal (Packet):
 _ALIYUN_ADDRESSES = ("InnerIpAddress/IpAddress", "VpcAttributes/PrivateIpAddress/IpAddress")
 
 
-def _aliyun(args: Args, endpoint: Endpoint | None, _secrets: Secrets) -> list[str]:
+def _aliyun(args: Args, endpoint: ApiEndpoint | None, _secrets: Secrets) -> list[str]:
     region = args.get("region", "")
     if not region:
         raise DiscoveryError("region is required")
@@ -78,11 +78,11 @@ def _aliyun(args: Args, endpoint: Endpoint | None, _secrets: Secrets) -> list[st
     return out
 
 
-def _packet(args: Args, endpoint: Endpoint | None, _secrets: Secrets) -> list[str]:
+def _packet(args: Args, endpoint: ApiEndpoint | None, _secrets: Secrets) -> list[str]:
     project = arg_or_env(args, "project", "PACKET_PROJECT")
     if not project:
         raise DiscoveryError("'project' parameter must be provided")
-    api = endpoint or Endpoint.of(arg_or_env(args, "url", "PACKET_URL"))
+    api = endpoint or ApiEndpoint.of(arg_or_env(args, "url", "PACKET_URL"))
     cloud = driver("equinixmetal", api, arg_or_env(args, "auth_token", "PACKET_AUTH_TOKEN"))
     path = f"/metal/v1/projects/{project}/devices"
     out: list[str] = []

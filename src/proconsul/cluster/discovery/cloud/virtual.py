@@ -10,9 +10,9 @@ from typing import Any
 from proconsul.cluster.discovery.cloud.base import (
     PAGES_MAX,
     REQUEST_S_MAX,
+    ApiEndpoint,
     Args,
     CloudProvider,
-    Endpoint,
     Secrets,
     arg_or_env,
     driver,
@@ -71,7 +71,7 @@ _OPENSTACK_HELP = """Openstack:
 """
 
 
-def _digitalocean(args: Args, endpoint: Endpoint | None, _secrets: Secrets) -> list[str]:
+def _digitalocean(args: Args, endpoint: ApiEndpoint | None, _secrets: Secrets) -> list[str]:
     cloud = driver("digitalocean", endpoint, args.get("api_token", ""), api_version="v2")
     region, tag = args.get("region", ""), args.get("tag_name", "")
     out = []
@@ -87,7 +87,7 @@ def _digitalocean(args: Args, endpoint: Endpoint | None, _secrets: Secrets) -> l
     return out
 
 
-def _linode(args: Args, endpoint: Endpoint | None, _secrets: Secrets) -> list[str]:
+def _linode(args: Args, endpoint: ApiEndpoint | None, _secrets: Secrets) -> list[str]:
     token = arg_or_env(args, "api_token", "LINODE_TOKEN")
     cloud = driver("linode", endpoint, token, api_version="4.0")
     kind = args.get("address_type", "") or "private_v4"
@@ -103,7 +103,7 @@ def _linode(args: Args, endpoint: Endpoint | None, _secrets: Secrets) -> list[st
     return out
 
 
-def _scaleway(args: Args, endpoint: Endpoint | None, _secrets: Secrets) -> list[str]:
+def _scaleway(args: Args, endpoint: ApiEndpoint | None, _secrets: Secrets) -> list[str]:
     cloud = driver("scaleway", endpoint, args.get("organization", ""), args.get("token", ""))
     if endpoint is None:  # libcloud uses the hosts of the old API
         cloud.connection.host = _SCALEWAY_HOST
@@ -134,7 +134,7 @@ def _scaleway_addresses(server: dict[str, Any], kind: str) -> list[str]:
     ]
 
 
-def _openstack(args: Args, endpoint: Endpoint | None, _secrets: Secrets) -> list[str]:
+def _openstack(args: Args, endpoint: ApiEndpoint | None, _secrets: Secrets) -> list[str]:
     url = arg_or_env(args, "auth_url", "OS_AUTH_URL")
     if not url:
         raise DiscoveryError("Auth url must be provided")

@@ -12,11 +12,11 @@ from proconsul.gossip.core.memberlist.machine import Counters, Memberlist
 from proconsul.gossip.core.memberlist.types import (
     CloseStream,
     Delegate,
+    GossipNode,
     JoinDone,
     LeaveDone,
-    Node,
+    MemberlistOutput,
     OpenStream,
-    Output,
     SendPacket,
     WriteStream,
 )
@@ -25,8 +25,24 @@ from proconsul.wire.memberlist import NodeState
 from proconsul.wire.memberlist_crypto import Keyring
 
 __all__ = [
-    "Address", "BroadcastQueue", "CloseStream", "Counters", "Delegate", "JoinDone", "Keyring",
-    "LeaveDone", "Memberlist", "MemberlistConfig", "Node", "NodeState", "OpenStream", "Output",
-    "SendPacket", "WriteStream", "consul_lan_config", "consul_wan_config", "lan_config",
+    "Address",
+    "BroadcastQueue",
+    "CloseStream",
+    "Counters",
+    "Delegate",
+    "GossipNode",
+    "JoinDone",
+    "Keyring",
+    "LeaveDone",
+    "Memberlist",
+    "MemberlistConfig",
+    "MemberlistOutput",
+    "NodeState",
+    "OpenStream",
+    "SendPacket",
+    "WriteStream",
+    "consul_lan_config",
+    "consul_wan_config",
+    "lan_config",
     "wan_config",
 ]  # fmt: skip

@@ -17,14 +17,20 @@ from proconsul.gossip.core.memberlist.packets import PacketSender, Sealer
 from proconsul.gossip.core.memberlist.probe import Prober
 from proconsul.gossip.core.memberlist.streams import Streams
 from proconsul.gossip.core.memberlist.timers import TimerHeap
-from proconsul.gossip.core.memberlist.types import Delegate, JoinDone, LeaveDone, Node, Output
+from proconsul.gossip.core.memberlist.types import (
+    Delegate,
+    GossipNode,
+    JoinDone,
+    LeaveDone,
+    MemberlistOutput,
+)
 from proconsul.util.address import Address, host_port
 from proconsul.util.clock import Rng
 from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps, run_to_completion
 from proconsul.util.throttle import Throttle
 from proconsul.wire.memberlist import (
-    Kind,
+    MessageKind,
     NodeState,
     decode_ack,
     decode_alive,
@@ -40,7 +46,7 @@ from proconsul.wire.memberlist_packet import unwrap_packet
 _SCALE_THRESHOLD = 32
 PINGS_PER_PACKET_MAX = 4
 """Real members send one. Each ping causes a larger response, to an address that the sender chooses."""
-_PINGS = (int(Kind.PING), int(Kind.INDIRECT_PING))
+_PINGS = (int(MessageKind.PING), int(MessageKind.INDIRECT_PING))
 
 
 _Handler = Callable[[bytes, Address, float], None]
@@ -69,7 +75,7 @@ class Memberlist:
         self.counters = Counters()
         self._rng = rng
         self._delegate = delegate
-        self._outputs: list[Output] = []
+        self._outputs: list[MemberlistOutput] = []
         self._timers = TimerHeap()
         self._now = 0.0
         self._gossip_at: float | None = None
@@ -93,12 +99,12 @@ class Memberlist:
     # --- state -----------------------------------------------------------------------------------
 
     @property
-    def nodes(self) -> dict[str, Node]:
+    def nodes(self) -> dict[str, GossipNode]:
         """All known nodes by name, including those that died or left recently. Do not change them."""
         return self._membership.nodes
 
     @property
-    def local(self) -> Node:
+    def local(self) -> GossipNode:
         """This node. Available after `start`."""
         return self._membership.nodes[self.config.name]
 
@@ -112,7 +118,7 @@ class Memberlist:
         """0 is healthy. Timeouts are multiplied by the score + 1."""
         return self._membership.awareness.score
 
-    def members(self) -> list[Node]:
+    def members(self) -> list[GossipNode]:
         """Returns the nodes that are alive or suspect. Thread-safe: the list is copied in one step."""
         return [node for node in list(self._membership.nodes.values()) if not node.gone]
 
@@ -179,7 +185,7 @@ class Memberlist:
             if known is None:
                 return False
             address = known.address
-        self._packets.send_alone(node, address, bytes((Kind.USER,)) + data)
+        self._packets.send_alone(node, address, bytes((MessageKind.USER,)) + data)
         return True
 
     def send_user_reliable(self, node: str, data: bytes, now: float) -> bool:
@@ -263,7 +269,7 @@ class Memberlist:
         """Returns when `handle_timer` must be called."""
         return self._timers.next_at()
 
-    def take_outputs(self) -> list[Output]:
+    def take_outputs(self) -> list[MemberlistOutput]:
         """Returns the outputs in the order to execute them, and clears the list."""
         self._plan_gossip()
         outputs, self._outputs = self._outputs, []
@@ -271,7 +277,7 @@ class Memberlist:
 
     # --- inside ----------------------------------------------------------------------------------
 
-    def _emit(self, output: Output) -> None:
+    def _emit(self, output: MemberlistOutput) -> None:
         self._outputs.append(output)
 
     def _decrypt(self, keyring: Keyring, data: bytes) -> bytes:
@@ -286,14 +292,18 @@ class Memberlist:
         """Returns the handlers of all messages in packets, by message type."""
         member, prober, delegate = self._membership, self._prober, self._delegate
         handlers: list[_Handler] = [_unsupported] * 256
-        handlers[Kind.ALIVE] = lambda body, _, now: member.alive(decode_alive(body), now)
-        handlers[Kind.SUSPECT] = lambda body, _, now: member.suspect(decode_suspect(body), now)
-        handlers[Kind.DEAD] = lambda body, _, now: member.dead(decode_dead(body), now)
-        handlers[Kind.USER] = lambda body, _, now: delegate.notify_message(body)
-        handlers[Kind.PING] = lambda body, source, _: prober.on_ping(decode_ping(body), source)
-        handlers[Kind.ACK] = lambda body, _, now: prober.on_ack(decode_ack(body), now)
-        handlers[Kind.NACK] = lambda body, _, now: prober.on_nack(decode_nack(body))
-        handlers[Kind.INDIRECT_PING] = lambda body, source, now: prober.on_indirect_ping(
+        handlers[MessageKind.ALIVE] = lambda body, _, now: member.alive(decode_alive(body), now)
+        handlers[MessageKind.SUSPECT] = lambda body, _, now: member.suspect(
+            decode_suspect(body), now
+        )
+        handlers[MessageKind.DEAD] = lambda body, _, now: member.dead(decode_dead(body), now)
+        handlers[MessageKind.USER] = lambda body, _, now: delegate.notify_message(body)
+        handlers[MessageKind.PING] = lambda body, source, _: prober.on_ping(
+            decode_ping(body), source
+        )
+        handlers[MessageKind.ACK] = lambda body, _, now: prober.on_ack(decode_ack(body), now)
+        handlers[MessageKind.NACK] = lambda body, _, now: prober.on_nack(decode_nack(body))
+        handlers[MessageKind.INDIRECT_PING] = lambda body, source, now: prober.on_indirect_ping(
             decode_indirect_ping(body), source, now
         )
         return tuple(handlers)
@@ -316,12 +326,12 @@ class Memberlist:
         self._gossip_at = now + self.config.gossip_interval_s
         self._packets.gossip(self._gossip_targets)
 
-    def _gossip_targets(self) -> list[Node]:
+    def _gossip_targets(self) -> list[GossipNode]:
         """Returns random members, and nodes that died so recently that they may still refute it."""
         dead_since = self._now - self.config.gossip_to_the_dead_s
         me = self.config.name
 
-        def wanted(node: Node) -> bool:
+        def wanted(node: GossipNode) -> bool:
             state = node.state
             if state is NodeState.DEAD:
                 return node.state_change >= dead_since
@@ -329,7 +339,7 @@ class Memberlist:
 
         return self._membership.random_nodes(self.config.gossip_nodes, wanted)
 
-    def _inform_left_node(self, node: Node, rumour: bytes) -> None:
+    def _inform_left_node(self, node: GossipNode, rumour: bytes) -> None:
         """Tells a node that it is said to have left, so that it can object immediately.
 
         Nobody gossips to nodes that left. Without this, it would only hear of it at the next push/pull.
@@ -338,7 +348,7 @@ class Memberlist:
         if by_name is None or not by_name(node.name):
             self._packets.send_alone(node.name, node.address, rumour)
 
-    def _fetch_refutation(self, node: Node, now: float) -> None:
+    def _fetch_refutation(self, node: GossipNode, now: float) -> None:
         """Exchanges states with a suspect behind gateways that answers probes, unless it refutes soon.
 
         A node refutes each incarnation only once. If a gateway was unavailable then, all copies are lost,

@@ -17,7 +17,7 @@ from proconsul.gossip.core.memberlist.broadcast import BroadcastQueue
 from proconsul.gossip.core.memberlist.config import MemberlistConfig
 from proconsul.gossip.core.memberlist.suspicion import Awareness, Suspicion, suspicion_timeout_s
 from proconsul.gossip.core.memberlist.timers import Timer, TimerHeap
-from proconsul.gossip.core.memberlist.types import Delegate, Node, host_of, packed
+from proconsul.gossip.core.memberlist.types import Delegate, GossipNode, host_of, packed
 from proconsul.util.address import Address, host_port
 from proconsul.util.clock import Rng
 from proconsul.wire.memberlist import (
@@ -62,8 +62,8 @@ class Membership:
         self._rng = rng
         self._timers = timers
         self._log = log
-        self.nodes: dict[str, Node] = {}
-        self._ring: list[Node] = []
+        self.nodes: dict[str, GossipNode] = {}
+        self._ring: list[GossipNode] = []
         """The same nodes in the order in which they are probed."""
         self._ring_index = 0
         self._names: dict[Address, str] = {}
@@ -78,7 +78,7 @@ class Membership:
         self._is_solicited = False
         """True while merging a requested table that is exempt from the limit."""
         self.leaving = False
-        self.on_left: Callable[[Node, bytes], None] = lambda node, rumour: None
+        self.on_left: Callable[[GossipNode, bytes], None] = lambda node, rumour: None
         """Called with another node that is said to have left, and with that rumour."""
         self.awareness = Awareness(config.awareness_max_multiplier)
         self.broadcasts = BroadcastQueue(
@@ -110,7 +110,7 @@ class Membership:
         me = self._config.name
         return any(not node.gone and node.name != me for node in self._ring)
 
-    def _refute(self, me: Node, accused_incarnation: int) -> None:
+    def _refute(self, me: GossipNode, accused_incarnation: int) -> None:
         """Refutes a rumour with a higher incarnation, and lowers this node's health score."""
         self._incarnation = max(self._incarnation, accused_incarnation) + 1
         me.incarnation = self._incarnation
@@ -118,7 +118,7 @@ class Membership:
         alive = Alive(me.incarnation, me.name, me.addr, me.port, me.meta, me.versions)
         self.broadcasts.queue(encode_alive(alive), me.name)
 
-    def _is_credible(self, node: Node, incarnation: int) -> bool:
+    def _is_credible(self, node: GossipNode, incarnation: int) -> bool:
         """Returns False for an incarnation so high that no refutation could exceed it.
 
         For this node the limit is lower, so that others accept its refutation.
@@ -130,7 +130,7 @@ class Membership:
         """Returns the name of the node at `address`, or "". Peers older than Consul 1.8 do not send it."""
         return self._names.get(address, "")
 
-    def _forget_address(self, node: Node) -> None:
+    def _forget_address(self, node: GossipNode) -> None:
         if self._names.get(node.address) == node.name:
             del self._names[node.address]
 
@@ -319,7 +319,7 @@ class Membership:
             self._log.warning("ignoring alive message for %r: no versions", m.node)
             return False
         reason = self._delegate.notify_alive(
-            Node(m.node, m.addr, m.port, m.meta, versions, _ALIVE, m.incarnation)
+            GossipNode(m.node, m.addr, m.port, m.meta, versions, _ALIVE, m.incarnation)
         )
         if reason is not None:
             self._log.warning("ignoring alive message for %r: %s", m.node, reason)
@@ -332,7 +332,7 @@ class Membership:
         self._log.warning("rejected node %r: %s is not allowed", m.node, host_of(m.addr))
         return False
 
-    def _insert(self, m: Alive, now: float) -> Node | None:
+    def _insert(self, m: Alive, now: float) -> GossipNode | None:
         if not self._allowed(m) or not (
             m.node == self._config.name or self._admit_unknown_node(now)
         ):
@@ -340,7 +340,7 @@ class Membership:
         if len(self.nodes) >= NODES_MAX:
             self._log.error("more than %d nodes, ignoring %r", NODES_MAX, m.node)
             return None
-        node = Node(m.node, m.addr, m.port, m.meta, m.versions, _DEAD, 0, now)
+        node = GossipNode(m.node, m.addr, m.port, m.meta, m.versions, _DEAD, 0, now)
         self.nodes[m.node] = node
         ring = self._ring
         # A random place keeps the average time to detect a failure low.
@@ -349,7 +349,7 @@ class Membership:
         ring[place], ring[-1] = ring[-1], ring[place]
         return node
 
-    def _may_move(self, node: Node, m: Alive, now: float) -> bool:
+    def _may_move(self, node: GossipNode, m: Alive, now: float) -> bool:
         """Returns True if another address may take over the node's name.
 
         This is allowed if the node left or died long ago. If the configuration permits it, a newer
@@ -378,17 +378,17 @@ class Membership:
         )  # fmt: skip
         if self._config.suspects_may_move and m.incarnation > node.incarnation:
             self._claims[m.node] = m, now
-        other = Node(m.node, m.addr, m.port, m.meta, m.versions, _ALIVE, m.incarnation)
+        other = GossipNode(m.node, m.addr, m.port, m.meta, m.versions, _ALIVE, m.incarnation)
         self._delegate.notify_conflict(node, other)
         return False
 
-    def _moves_freely(self, node: Node) -> bool:
+    def _moves_freely(self, node: GossipNode) -> bool:
         by_name = self._config.addressed_by_name
         if by_name is not None and by_name(node.name):
             return True
         return self._config.suspects_may_move and node.state in {_SUSPECT, _DEAD}
 
-    def _refute_old_address(self, me: Node, m: Alive, now: float) -> None:
+    def _refute_old_address(self, me: GossipNode, m: Alive, now: float) -> None:
         """Refutes an old address of this node from before a restart.
 
         It does so rarely, so that two running nodes with the same name do not outbid each other constantly.
@@ -408,7 +408,7 @@ class Membership:
         if running is not None:
             running[1].cancel()
 
-    def _expire(self, node: Node, now: float) -> None:
+    def _expire(self, node: GossipNode, now: float) -> None:
         """Declares a suspected node dead, because nobody refuted the suspicion in time."""
         running = self._suspicions.pop(node.name, None)
         if running is None or node.state is not _SUSPECT:
@@ -422,7 +422,7 @@ class Membership:
 
     # --- choosing nodes ------------------------------------------------------------------------
 
-    def next_probe(self, now: float) -> Node | None:
+    def next_probe(self, now: float) -> GossipNode | None:
         """Returns the next node to probe. After each round, nodes that died long ago are forgotten."""
         checked = 0
         while checked < len(self._ring) + 1:
@@ -455,11 +455,11 @@ class Membership:
         self._rng.shuffle(kept)
         self._ring = kept
 
-    def random_nodes(self, count: int, wanted: Callable[[Node], bool]) -> list[Node]:
+    def random_nodes(self, count: int, wanted: Callable[[GossipNode], bool]) -> list[GossipNode]:
         """Returns up to `count` different nodes that are `wanted`, from at most 3n random draws."""
         ring, draw = self._ring, self._rng.random
         size = len(ring)
-        found: list[Node] = []
+        found: list[GossipNode] = []
         for _ in range(3 * size):
             node = ring[int(draw() * size)]
             if wanted(node) and node not in found:
@@ -498,5 +498,5 @@ class Membership:
         return None
 
 
-def _same_address(node: Node, m: Alive) -> bool:
+def _same_address(node: GossipNode, m: Alive) -> bool:
     return node.port == m.port and (node.addr == m.addr or node.address[0] == host_of(m.addr))

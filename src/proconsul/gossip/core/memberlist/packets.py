@@ -7,7 +7,12 @@ from collections.abc import Callable
 
 from proconsul.gossip.core.memberlist.config import MemberlistConfig
 from proconsul.gossip.core.memberlist.membership import Membership
-from proconsul.gossip.core.memberlist.types import Delegate, Node, Output, SendPacket
+from proconsul.gossip.core.memberlist.types import (
+    Delegate,
+    GossipNode,
+    MemberlistOutput,
+    SendPacket,
+)
 from proconsul.util.address import Address, host_port
 from proconsul.util.clock import Rng
 from proconsul.wire.memberlist_crypto import NONCE_BYTES, overhead_bytes
@@ -62,7 +67,7 @@ class PacketSender:
         delegate: Delegate,
         membership: Membership,
         sealer: Sealer,
-        emit: Callable[[Output], None],
+        emit: Callable[[MemberlistOutput], None],
         log: logging.Logger,
     ) -> None:
         self._config = config
@@ -82,7 +87,7 @@ class PacketSender:
             message = make_compound([message, *rumours[: _COMPOUND_MAX - 1]])
         self.send_alone(node, address, message)
 
-    def gossip(self, choose: Callable[[], list[Node]]) -> None:
+    def gossip(self, choose: Callable[[], list[GossipNode]]) -> None:
         """Sends rumours to each node that `choose` returns. Calls `choose` only if there are any rumours."""
         rumours = self._rumours(self._capacity)
         if not rumours:

@@ -14,7 +14,7 @@ from proconsul.gossip.core.memberlist.config import MemberlistConfig
 from proconsul.gossip.core.memberlist.membership import Membership
 from proconsul.gossip.core.memberlist.packets import PacketSender
 from proconsul.gossip.core.memberlist.timers import Timer, TimerHeap
-from proconsul.gossip.core.memberlist.types import Delegate, Node, host_of, packed
+from proconsul.gossip.core.memberlist.types import Delegate, GossipNode, host_of, packed
 from proconsul.util.address import Address, host_port
 from proconsul.wire.memberlist import (
     Ack,
@@ -36,7 +36,7 @@ _STREAM_PING_VERSION = 3
 _WAITING_MAX = 4096
 """Pings that await an ack, our own and those for others. Beyond it, requests of others are dropped."""
 
-StreamPing = Callable[[Node, Ping, float, Callable[[], None]], None]
+StreamPing = Callable[[GossipNode, Ping, float, Callable[[], None]], None]
 
 
 class _Waiting(Protocol):
@@ -90,7 +90,7 @@ class _Probe:
         "_sent", "_seq_no", "_streamed", "_timers",
     )  # fmt: skip
 
-    def __init__(self, prober: Prober, seq_no: int, node: Node) -> None:
+    def __init__(self, prober: Prober, seq_no: int, node: GossipNode) -> None:
         self._prober = prober
         self._seq_no = seq_no
         self._node = node
@@ -200,7 +200,7 @@ class Prober:
         self.timers = timers
         self.stream_ping = stream_ping
         self.log = log
-        self.on_suspect_ack: Callable[[Node, float], None] = lambda node, now: None
+        self.on_suspect_ack: Callable[[GossipNode, float], None] = lambda node, now: None
         """Called when a suspected node answers a probe. The response does not end the suspicion."""
         self._waiting: dict[int, _Waiting] = {}
         self._seq_no = 0

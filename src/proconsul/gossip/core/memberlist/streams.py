@@ -9,14 +9,14 @@ from collections.abc import Callable
 from proconsul.gossip.core.memberlist.config import MemberlistConfig
 from proconsul.gossip.core.memberlist.membership import Membership
 from proconsul.gossip.core.memberlist.packets import Sealer
-from proconsul.gossip.core.memberlist.tables import Tables
+from proconsul.gossip.core.memberlist.tables import TableExchange
 from proconsul.gossip.core.memberlist.timers import Timer, TimerHeap
 from proconsul.gossip.core.memberlist.types import (
     CloseStream,
     Delegate,
-    Node,
+    GossipNode,
+    MemberlistOutput,
     OpenStream,
-    Output,
     WriteStream,
 )
 from proconsul.util.address import Address, host_port
@@ -97,7 +97,7 @@ class Streams:
         membership: Membership,
         timers: TimerHeap,
         sealer: Sealer,
-        emit: Callable[[Output], None],
+        emit: Callable[[MemberlistOutput], None],
         log: logging.Logger,
     ) -> None:
         self._config = config
@@ -109,7 +109,7 @@ class Streams:
         self._log = log
         self._sessions: dict[int, _Session] = {}
         self._last_sid = 0
-        self._tables = Tables(delegate, membership)
+        self._tables = TableExchange(delegate, membership)
         self._accepted: dict[int, str] = {}
         """The host of each stream that a peer opened, the oldest first."""
         self._buffered = 0
@@ -131,7 +131,7 @@ class Streams:
         deadline = now + self._config.tcp_timeout_s
         return self._open(node, address, deadline, b"", refuse, done, join)
 
-    def ping(self, node: Node, ping: Ping, deadline: float, ok: Callable[[], None]) -> None:
+    def ping(self, node: GossipNode, ping: Ping, deadline: float, ok: Callable[[], None]) -> None:
         """Pings over a stream. `ok` is called if the response arrives before `deadline`."""
 
         def check_ack(message: StreamMessage) -> str | None:

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 
 from proconsul.gossip.core.memberlist.membership import Membership
-from proconsul.gossip.core.memberlist.types import Delegate, Node
+from proconsul.gossip.core.memberlist.types import Delegate, GossipNode
 from proconsul.util.steps import Steps
 from proconsul.wire.memberlist import NodeRow, NodeState, encode_row
 from proconsul.wire.memberlist_stream import PushPull, join_push_pull
@@ -24,7 +24,7 @@ _VERSIONS_MAX = 1000
 """How many different versions the nodes of a table may have. Real clusters have two or three."""
 
 
-class Tables:
+class TableExchange:
     """Encodes our table and merges a peer's. These are the two halves of a push/pull."""
 
     def __init__(self, delegate: Delegate, membership: Membership) -> None:
@@ -75,7 +75,7 @@ class Tables:
         """Returns why the delegate does not let these nodes join, or None."""
         for batch in _batches(rows, _VALIDATE_BATCH):
             nodes = [
-                Node(r.name, r.addr, r.port, r.meta, r.versions, r.state, r.incarnation)
+                GossipNode(r.name, r.addr, r.port, r.meta, r.versions, r.state, r.incarnation)
                 for r in batch
             ]
             if (error := self._delegate.notify_merge(nodes)) is not None:

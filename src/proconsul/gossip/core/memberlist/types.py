@@ -32,7 +32,7 @@ def packed(host: str) -> bytes:
     return ip_address(host).packed
 
 
-class Node:
+class GossipNode:
     """A node as this memberlist sees it. Delegates must not change it."""
 
     __slots__ = (
@@ -132,7 +132,7 @@ class LeaveDone(msgspec.Struct, frozen=True, gc=False):
     """The rumour that this node leaves has spread, or has no other listener, or has timed out."""
 
 
-Output = SendPacket | OpenStream | WriteStream | CloseStream | JoinDone | LeaveDone
+MemberlistOutput = SendPacket | OpenStream | WriteStream | CloseStream | JoinDone | LeaveDone
 
 
 class Delegate(Protocol):
@@ -165,27 +165,27 @@ class Delegate(Protocol):
         """Merges the owner's state of the peer from a push/pull, in steps."""
         ...
 
-    def notify_join(self, node: Node) -> None:
+    def notify_join(self, node: GossipNode) -> None:
         """`node` became a member, or is a member again."""
         ...
 
-    def notify_leave(self, node: Node) -> None:
+    def notify_leave(self, node: GossipNode) -> None:
         """`node` died or left. Its `state` says which."""
         ...
 
-    def notify_update(self, node: Node) -> None:
+    def notify_update(self, node: GossipNode) -> None:
         """The meta data or the address of `node` changed."""
         ...
 
-    def notify_conflict(self, existing: Node, other: Node) -> None:
+    def notify_conflict(self, existing: GossipNode, other: GossipNode) -> None:
         """Two nodes use the same name."""
         ...
 
-    def notify_merge(self, peers: Sequence[Node]) -> str | None:
+    def notify_merge(self, peers: Sequence[GossipNode]) -> str | None:
         """Checks nodes before a join merges them. Returns a reason to refuse, or None."""
         ...
 
-    def notify_alive(self, peer: Node) -> str | None:
+    def notify_alive(self, peer: GossipNode) -> str | None:
         """Checks a node that is said to be alive. Returns a reason to ignore the message, or None."""
         ...
 
@@ -193,6 +193,6 @@ class Delegate(Protocol):
         """Returns the payload for an ack."""
         ...
 
-    def notify_ping_complete(self, node: Node, rtt_s: float, payload: bytes) -> None:
+    def notify_ping_complete(self, node: GossipNode, rtt_s: float, payload: bytes) -> None:
         """A direct probe of `node` was answered after `rtt_s`."""
         ...

@@ -32,7 +32,7 @@ RTT_S_MAX: Final = 10.0
 _ZERO: Final = 1.0e-6
 
 
-class Coordinate(msgspec.Struct, frozen=True):
+class VivaldiCoordinate(msgspec.Struct, frozen=True):
     """A position. All parts are in seconds, except `error`, which has no unit."""
 
     vec: tuple[float, ...] = (0.0,) * DIMENSIONS
@@ -46,18 +46,18 @@ class Coordinate(msgspec.Struct, frozen=True):
         parts = (*self.vec, self.error, self.adjustment, self.height)
         return all(map(math.isfinite, parts))
 
-    def distance_to(self, other: Coordinate) -> float:
+    def distance_to(self, other: VivaldiCoordinate) -> float:
         """Returns the estimated round-trip time in seconds. Both must have the same number of dimensions."""
         raw = self.raw_distance_to(other)
         adjusted = raw + self.adjustment + other.adjustment
         return adjusted if adjusted > 0.0 else raw
 
-    def raw_distance_to(self, other: Coordinate) -> float:
+    def raw_distance_to(self, other: VivaldiCoordinate) -> float:
         """Returns the distance without the adjustment terms."""
         return math.dist(self.vec, other.vec) + self.height + other.height
 
 
-ORIGIN: Final = Coordinate()
+ORIGIN: Final = VivaldiCoordinate()
 
 
 class CoordinateError(ValueError):
@@ -78,7 +78,7 @@ class CoordinateClient:
         """Forgets the latencies of a node that is gone."""
         self._latencies.pop(node, None)
 
-    def update(self, node: str, other: Coordinate, rtt_s: float) -> Coordinate:
+    def update(self, node: str, other: VivaldiCoordinate, rtt_s: float) -> VivaldiCoordinate:
         """Moves this node after a ping of `node`, which is at `other`. Raises `CoordinateError`."""
         if len(other.vec) != DIMENSIONS:
             raise CoordinateError("dimensions aren't compatible")
@@ -90,7 +90,7 @@ class CoordinateClient:
         try:
             moved = self._gravity(self._adjust(self._vivaldi(other, rtt_s), other, rtt_s))
         except OverflowError:  # the numbers are finite, but too large
-            moved = Coordinate(error=math.inf)
+            moved = VivaldiCoordinate(error=math.inf)
         if not moved.valid:
             self.resets += 1
             moved = ORIGIN
@@ -102,33 +102,37 @@ class CoordinateClient:
         samples.append(rtt_s)
         return sorted(samples)[len(samples) // 2]
 
-    def _vivaldi(self, other: Coordinate, rtt_s: float) -> Coordinate:
+    def _vivaldi(self, other: VivaldiCoordinate, rtt_s: float) -> VivaldiCoordinate:
         own = self.coordinate
         distance = own.distance_to(other)
         rtt_s = max(rtt_s, _ZERO)
         relative_error = abs(distance - rtt_s) / rtt_s
         weight = own.error / max(own.error + other.error, _ZERO)
         error = CE * weight * relative_error + own.error * (1.0 - CE * weight)
-        own = Coordinate(own.vec, min(error, ERROR_MAX), own.adjustment, own.height)
+        own = VivaldiCoordinate(own.vec, min(error, ERROR_MAX), own.adjustment, own.height)
         return self._push(own, CC * weight * (rtt_s - distance), other)
 
-    def _adjust(self, own: Coordinate, other: Coordinate, rtt_s: float) -> Coordinate:
+    def _adjust(
+        self, own: VivaldiCoordinate, other: VivaldiCoordinate, rtt_s: float
+    ) -> VivaldiCoordinate:
         self._adjustments.append(rtt_s - own.raw_distance_to(other))
         adjustment = sum(self._adjustments) / (2.0 * ADJUSTMENT_WINDOW)
-        return Coordinate(own.vec, own.error, adjustment, own.height)
+        return VivaldiCoordinate(own.vec, own.error, adjustment, own.height)
 
-    def _gravity(self, own: Coordinate) -> Coordinate:
+    def _gravity(self, own: VivaldiCoordinate) -> VivaldiCoordinate:
         force = -((ORIGIN.distance_to(own) / GRAVITY_RHO) ** 2)
         return self._push(own, force, ORIGIN)
 
-    def _push(self, own: Coordinate, force: float, source: Coordinate) -> Coordinate:
+    def _push(
+        self, own: VivaldiCoordinate, force: float, source: VivaldiCoordinate
+    ) -> VivaldiCoordinate:
         """Returns `own`, pushed away from `source` by `force` seconds."""
         unit, magnitude = self._unit_vector(own.vec, source.vec)
         vec = tuple(part + direction * force for part, direction in zip(own.vec, unit, strict=True))
         height = own.height
         if magnitude > _ZERO:
             height = max((height + source.height) * force / magnitude + height, HEIGHT_MIN_S)
-        return Coordinate(vec, own.error, own.adjustment, height)
+        return VivaldiCoordinate(vec, own.error, own.adjustment, height)
 
     def _unit_vector(
         self, to: Sequence[float], source: Sequence[float]

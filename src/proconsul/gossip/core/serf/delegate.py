@@ -6,9 +6,9 @@ import functools
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from proconsul.gossip.core.memberlist.types import Node
+from proconsul.gossip.core.memberlist.types import GossipNode
 from proconsul.gossip.core.serf.config import RECEIVED_BYTES_MAX
-from proconsul.gossip.core.serf.coordinate import Coordinate, CoordinateError
+from proconsul.gossip.core.serf.coordinate import CoordinateError, VivaldiCoordinate
 from proconsul.gossip.core.serf.member import Member, MemberStatus
 from proconsul.gossip.core.serf.roster import Seen
 from proconsul.util.errors import ProconsulError, WireError
@@ -31,7 +31,7 @@ def _tags_of(meta: bytes) -> Mapping[str, str]:
         return {}
 
 
-def member_of(node: Node, status: MemberStatus) -> Member:
+def member_of(node: GossipNode, status: MemberStatus) -> Member:
     """Returns `node` as a member. Malformed tags count as no tags, as in Serf."""
     return Member(
         name=node.name,
@@ -47,7 +47,7 @@ def member_of(node: Node, status: MemberStatus) -> Member:
     )
 
 
-def _seen(node: Node) -> Seen:
+def _seen(node: GossipNode) -> Seen:
     return lambda status: member_of(node, status)
 
 
@@ -88,7 +88,7 @@ class SerfDelegate:
         """Returns clocks, status times, nodes that left, and recent events."""
         serf = self._serf
         return encode_state(
-            wire.PushPull(
+            wire.SerfPushPull(
                 ltime=serf.clock.time,
                 status_ltimes=serf.roster.status_ltimes(),
                 left_members=serf.roster.left_names(),
@@ -151,23 +151,23 @@ class SerfDelegate:
         queue: BroadcastQueue = serf.intent_broadcasts
         is_new = False
         match decode.message_type(data):
-            case wire.MessageType.LEAVE:
+            case wire.SerfMessageType.LEAVE:
                 is_new = serf.handle_leave(decode.decode_leave(data))
-            case wire.MessageType.JOIN:
+            case wire.SerfMessageType.JOIN:
                 is_new = serf.handle_join(decode.decode_join(data))
-            case wire.MessageType.USER_EVENT:
+            case wire.SerfMessageType.USER_EVENT:
                 is_new, queue = (
                     serf.handle_user_event(decode.decode_user_event(data)),
                     (serf.event_broadcasts),
                 )
-            case wire.MessageType.QUERY:
+            case wire.SerfMessageType.QUERY:
                 is_new, queue = (
                     serf.queries.handle_query(decode.decode_query(data)),
                     serf.query_broadcasts,
                 )
-            case wire.MessageType.QUERY_RESPONSE:
+            case wire.SerfMessageType.QUERY_RESPONSE:
                 serf.queries.handle_response(decode.decode_query_response(data))
-            case wire.MessageType.RELAY:
+            case wire.SerfMessageType.RELAY:
                 relay = decode.decode_relay(data)
                 serf.send(relay.node, relay.address, relay.message)
             case other:
@@ -177,31 +177,31 @@ class SerfDelegate:
 
     # --- members --------------------------------------------------------------------------------
 
-    def notify_join(self, node: Node) -> None:
+    def notify_join(self, node: GossipNode) -> None:
         """`node` is reachable."""
         self._serf.roster.joined(node.name, _seen(node), self._serf.now)
 
-    def notify_leave(self, node: Node) -> None:
+    def notify_leave(self, node: GossipNode) -> None:
         """`node` is unreachable, on purpose or not."""
         self._serf.roster.left(node.name, self._serf.now)
 
-    def notify_update(self, node: Node) -> None:
+    def notify_update(self, node: GossipNode) -> None:
         """`node` has new tags, versions or a new address."""
         self._serf.roster.updated(node.name, _seen(node))
 
-    def notify_conflict(self, existing: Node, other: Node) -> None:
+    def notify_conflict(self, existing: GossipNode, other: GossipNode) -> None:
         """Two nodes use the same name."""
         self._serf.name_conflict(existing.name, existing.address, other.address)
 
-    def notify_merge(self, peers: Sequence[Node]) -> str | None:
+    def notify_merge(self, peers: Sequence[GossipNode]) -> str | None:
         """Checks nodes before a join. Returns a reason to refuse, or None."""
         return self._call_merge_hook(peers)
 
-    def notify_alive(self, peer: Node) -> str | None:
+    def notify_alive(self, peer: GossipNode) -> str | None:
         """Checks a node that is said to be alive. Returns a reason to refuse, or None."""
         return self._call_merge_hook([peer])
 
-    def _call_merge_hook(self, peers: Sequence[Node]) -> str | None:
+    def _call_merge_hook(self, peers: Sequence[GossipNode]) -> str | None:
         hook: Callable[[Sequence[Member]], str | None] | None = self._serf.config.merge
         if hook is None:
             return None
@@ -217,13 +217,13 @@ class SerfDelegate:
         here = client.coordinate
         return wire.encode_coordinate(here.vec, here.error, here.adjustment, here.height)
 
-    def notify_ping_complete(self, node: Node, rtt_s: float, payload: bytes) -> None:
+    def notify_ping_complete(self, node: GossipNode, rtt_s: float, payload: bytes) -> None:
         """Updates the coordinates after a direct ping. The payload is the coordinate of `node`."""
         if self._serf.coordinates is None or not payload:
             return
         try:
             vec, error, adjustment, height = decode.decode_coordinate(payload)
-            other = Coordinate(tuple(vec), error, adjustment, height)
+            other = VivaldiCoordinate(tuple(vec), error, adjustment, height)
             self._serf.observe(node.name, other, rtt_s)
         except (WireError, CoordinateError) as error_:
             self._serf.log.debug("rejected coordinate from %s: %s", node.name, error_)

@@ -10,14 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from proconsul.gossip.core.memberlist import JoinDone, LeaveDone
-from proconsul.gossip.core.memberlist import Output as MemberlistOutput
+from proconsul.gossip.core.memberlist import JoinDone, LeaveDone, MemberlistOutput
 from proconsul.gossip.core.serf.config import USER_EVENT_BYTES_MAX, SerfConfig, SerfError
 from proconsul.gossip.core.serf.events import QueryEvent, SerfOutput
 from proconsul.gossip.core.serf.node import SerfNode, SerfState
 from proconsul.gossip.core.serf.queries import QueryParams
 from proconsul.gossip.core.serf.rejoin import Rejoiner
-from proconsul.gossip.core.serf.snapshot import Snapshot
+from proconsul.gossip.core.serf.snapshot import SerfSnapshot
 from proconsul.util.clock import Rng
 from proconsul.util.steps import Steps
 from proconsul.wire import serf as wire
@@ -31,9 +30,9 @@ _REAPING_PAUSE_S = 0.002
 class Serf:
     """One node in one pool."""
 
-    def __init__(self, config: SerfConfig, rng: Rng, previous: Snapshot | None = None) -> None:
+    def __init__(self, config: SerfConfig, rng: Rng, previous: SerfSnapshot | None = None) -> None:
         self.config = config
-        self.node = SerfNode(config, rng, previous or Snapshot())
+        self.node = SerfNode(config, rng, previous or SerfSnapshot())
         self.memberlist = self.node.memberlist
         self.roster = self.node.roster
         self.rejoiner = Rejoiner(self.node)

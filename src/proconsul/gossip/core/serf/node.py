@@ -21,7 +21,7 @@ from proconsul.gossip.core.serf.config import (
     SerfConfig,
     SerfError,
 )
-from proconsul.gossip.core.serf.coordinate import Coordinate, CoordinateClient
+from proconsul.gossip.core.serf.coordinate import CoordinateClient, VivaldiCoordinate
 from proconsul.gossip.core.serf.delegate import SerfDelegate
 from proconsul.gossip.core.serf.events import (
     MemberEvent,
@@ -34,8 +34,8 @@ from proconsul.gossip.core.serf.events import (
 from proconsul.gossip.core.serf.internal import PREFIX, InternalQueries
 from proconsul.gossip.core.serf.lamport import LamportClock, RecentRing
 from proconsul.gossip.core.serf.queries import Queries
-from proconsul.gossip.core.serf.roster import Roster, Verdict
-from proconsul.gossip.core.serf.snapshot import Snapshot
+from proconsul.gossip.core.serf.roster import IntentVerdict, Roster
+from proconsul.gossip.core.serf.snapshot import SerfSnapshot
 from proconsul.util.address import host_port
 from proconsul.util.clock import Rng
 from proconsul.wire import serf as wire
@@ -54,7 +54,7 @@ class SerfState(Enum):
 class SerfNode:
     """The state of one node. `machine.Serf` calls it."""
 
-    def __init__(self, config: SerfConfig, rng: Rng, previous: Snapshot) -> None:
+    def __init__(self, config: SerfConfig, rng: Rng, previous: SerfSnapshot) -> None:
         self.config, self.rng = config, rng
         self.log = logging.getLogger(f"proconsul.{config.log_name}")
         self.now = 0.0
@@ -65,7 +65,7 @@ class SerfNode:
         self.clock, self.event_clock = LamportClock(1), LamportClock(1)
         self.recent_events: RecentRing[tuple[str, bytes]] = RecentRing(config.event_buffer)
         self.coordinates = CoordinateClient(rng) if config.coordinates else None
-        self.positions: dict[str, Coordinate] = {}
+        self.positions: dict[str, VivaldiCoordinate] = {}
         """The last known coordinates by node name, including this node's."""
         mult, capacity = config.memberlist.retransmit_mult, config.memberlist.rumour_bytes_max
         depth = config.queue_depth_min
@@ -92,7 +92,7 @@ class SerfNode:
         )
         self._internal = InternalQueries(self, self.queries, self.memberlist.keyring)
 
-    def _restore_clocks(self, previous: Snapshot) -> None:
+    def _restore_clocks(self, previous: SerfSnapshot) -> None:
         self.clock.time = previous.clock + 1
         self.event_clock.time = previous.event_clock + 1
         self.queries.clock.time = previous.query_clock + 1
@@ -184,16 +184,16 @@ class SerfNode:
             prune=leave.prune,
             staying=self.state is SerfState.ALIVE,
         )
-        if verdict is Verdict.REFUTE:
+        if verdict is IntentVerdict.REFUTE:
             self.log.debug("refuting an older leave intent")
             self.broadcast_join()
-        return verdict is Verdict.NEWS
+        return verdict is IntentVerdict.NEWS
 
     def handle_join(self, join: wire.Join) -> bool:
         """Handles a join intent. Returns True if it must be passed on."""
         if not self.clock.witness(join.ltime):
             return False
-        return self.roster.join_intent(join.node, join.ltime, self.now) is Verdict.NEWS
+        return self.roster.join_intent(join.node, join.ltime, self.now) is IntentVerdict.NEWS
 
     def broadcast_join(self) -> None:
         """Announces that this node has joined now. Used after a join, and to refute an older leave."""
@@ -251,7 +251,7 @@ class SerfNode:
 
     # --- coordinates ------------------------------------------------------------------------------
 
-    def observe(self, name: str, other: Coordinate, rtt_s: float) -> None:
+    def observe(self, name: str, other: VivaldiCoordinate, rtt_s: float) -> None:
         """Updates the coordinates after a ping of `name` took `rtt_s`. Raises `CoordinateError`."""
         if self.coordinates is not None:
             coordinate = self.coordinates.update(name, other, rtt_s)

@@ -46,7 +46,7 @@ class IntentKind(Enum):
     LEAVE = auto()
 
 
-class Verdict(Enum):
+class IntentVerdict(Enum):
     """What to do with an intent after it was applied."""
 
     OLD = auto()
@@ -190,29 +190,29 @@ class Roster:
 
     # --- intents ------------------------------------------------------------------------------
 
-    def join_intent(self, name: str, ltime: int, now: float) -> Verdict:
+    def join_intent(self, name: str, ltime: int, now: float) -> IntentVerdict:
         """Handles the intent that `name` joined at `ltime`."""
         state = self._states.get(name)
         if state is None:
             return self._buffer(IntentKind.JOIN, name, ltime, now)
         if ltime <= state.status_ltime:
-            return Verdict.OLD
+            return IntentVerdict.OLD
         state.status_ltime = ltime
         if state.member.status is MemberStatus.LEAVING:
             self._set_status(state, MemberStatus.ALIVE)
-        return Verdict.NEWS
+        return IntentVerdict.NEWS
 
     def leave_intent(
         self, name: str, ltime: int, now: float, *, prune: bool = False, staying: bool = False
-    ) -> Verdict:
+    ) -> IntentVerdict:
         """Handles the intent that `name` leaves at `ltime`. `staying`: this node is not leaving."""
         state = self._states.get(name)
         if state is None:
             return self._buffer(IntentKind.LEAVE, name, ltime, now)
         if ltime <= state.status_ltime:
-            return Verdict.OLD
+            return IntentVerdict.OLD
         if name == self._config.node_name and staying:
-            return Verdict.REFUTE
+            return IntentVerdict.REFUTE
         # Set the time even if the status stays. Otherwise, two nodes that know of different leaves of
         # the same node would pass them to each other for ever (hashicorp/consul#8179).
         state.status_ltime = ltime
@@ -229,16 +229,16 @@ class Roster:
                 pass
         if prune:
             self._prune(name, state, now)
-        return Verdict.NEWS
+        return IntentVerdict.NEWS
 
-    def _buffer(self, kind: IntentKind, name: str, ltime: int, now: float) -> Verdict:
+    def _buffer(self, kind: IntentKind, name: str, ltime: int, now: float) -> IntentVerdict:
         known = self._intents.get(name)
         if known is not None and ltime <= known.ltime:
-            return Verdict.OLD
+            return IntentVerdict.OLD
         if known is None and len(self._intents) >= INTENTS_MAX:
-            return Verdict.OLD
+            return IntentVerdict.OLD
         self._intents[name] = _Intent(kind, ltime, now)
-        return Verdict.NEWS
+        return IntentVerdict.NEWS
 
     # --- forgetting ---------------------------------------------------------------------------
 

@@ -34,7 +34,7 @@ def parse_address(text: str) -> tuple[str, int]:
     return host.removeprefix("[").removesuffix("]"), int(port)
 
 
-class Snapshot(Struct):
+class SerfSnapshot(Struct):
     """What a node needs to rejoin after a restart: the known members, and its clocks."""
 
     alive: dict[str, str] = field(default_factory=dict)
@@ -109,9 +109,9 @@ class Snapshot(Struct):
         return "leave"
 
 
-def replay(lines: Iterable[str], *, rejoin_after_leave: bool = False) -> Snapshot:
+def replay(lines: Iterable[str], *, rejoin_after_leave: bool = False) -> SerfSnapshot:
     """Returns the state after `lines`. Incomplete and unknown lines are skipped, as in Serf."""
-    state = Snapshot()
+    state = SerfSnapshot()
     for line in lines:
         if len(state.alive) > NODES_MAX:
             raise WireError(f"snapshot names more than {NODES_MAX} nodes")
@@ -130,5 +130,5 @@ def replay(lines: Iterable[str], *, rejoin_after_leave: bool = False) -> Snapsho
             case "query-clock" if _NUMBER.fullmatch(rest):
                 state.query_clock = int(rest)
             case "leave" if not rejoin_after_leave:
-                state = Snapshot()
+                state = SerfSnapshot()
     return state

@@ -28,12 +28,12 @@ from proconsul.runtime.workers import compute
 from proconsul.util.errors import ProconsulError
 
 R = TypeVar("R")
-Handler = Callable[[HttpApi, ApiRequest], Coroutine[Any, Any, Response]]
+AsyncHandler = Callable[[HttpApi, ApiRequest], Coroutine[Any, Any, Response]]
 
 BOOTSTRAP_NOT_ALLOWED = "ACL bootstrap no longer allowed"
 
 
-def with_acls(handler: Handler) -> Handler:
+def with_acls(handler: AsyncHandler) -> AsyncHandler:
     """Returns a handler that answers 401 while ACLs are disabled."""
 
     async def guarded(api: HttpApi, req: ApiRequest) -> Response:

@@ -13,7 +13,7 @@ from proconsul.net.http import Response
 from proconsul.runtime.workers import load
 
 if TYPE_CHECKING:
-    from proconsul.diagnostics.explanation.facts import Call, Facts
+    from proconsul.diagnostics.explanation.facts import Facts, MeshCall
 
 NAME_CHARS_MAX = 256
 """The report repeats the names in every path."""
@@ -23,10 +23,12 @@ async def why(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/mesh/why?source=&destination=[&dc=][&upstream-dc=]"""
     await load("proconsul.diagnostics.explanation.collector")
     from proconsul.diagnostics.explanation.collector import explain
-    from proconsul.diagnostics.explanation.facts import Call
+    from proconsul.diagnostics.explanation.facts import MeshCall
 
     datacenter = req.first("dc") or api.config.datacenter
-    call = Call(req.first("source"), req.first("destination"), datacenter, req.first("upstream-dc"))
+    call = MeshCall(
+        req.first("source"), req.first("destination"), datacenter, req.first("upstream-dc")
+    )
     if not call.source or not call.destination:
         raise bad_request("Bad request: name two services with ?source= and ?destination=")
     if max(map(len, call)) > NAME_CHARS_MAX:
@@ -36,7 +38,7 @@ async def why(api: HttpApi, req: ApiRequest) -> Response:
     return api.json(req, await explain(facts(call), token, api.agent.rpc))
 
 
-async def facts_of(api: HttpApi, token: str) -> Callable[[Call], Facts]:
+async def facts_of(api: HttpApi, token: str) -> Callable[[MeshCall], Facts]:
     """Returns a function that makes the first facts about a call: permissions, default policy and time."""
     from proconsul.diagnostics.explanation.facts import Facts
 

@@ -15,19 +15,19 @@ from hypothesis import strategies as st
 
 from proconsul.gossip.core.memberlist import MemberlistConfig
 from proconsul.gossip.core.serf import (
-    Coordinate,
     Member,
     MemberEvent,
     MemberEventKind,
     MemberStatus,
     Serf,
     SerfConfig,
-    Snapshot,
+    SerfSnapshot,
     UserEvent,
+    VivaldiCoordinate,
 )
 from proconsul.gossip.core.serf.coordinate import CoordinateClient, CoordinateError
 from proconsul.gossip.core.serf.lamport import LamportClock, RecentRing
-from proconsul.gossip.core.serf.roster import ERASED_PER_STEP, INTENTS_MAX, Roster, Verdict
+from proconsul.gossip.core.serf.roster import ERASED_PER_STEP, INTENTS_MAX, IntentVerdict, Roster
 from proconsul.gossip.core.serf.snapshot import parse_address, replay
 from proconsul.util.errors import ConfigError, WireError
 from proconsul.util.steps import run_to_completion
@@ -68,8 +68,8 @@ class Book:
 def test_a_leave_that_was_announced_is_no_failure():
     book = Book()
     book.join("a")
-    assert book.roster.leave_intent("a", 5, 1.0) is Verdict.NEWS
-    assert book.roster.leave_intent("a", 5, 1.0) is Verdict.OLD
+    assert book.roster.leave_intent("a", 5, 1.0) is IntentVerdict.NEWS
+    assert book.roster.leave_intent("a", 5, 1.0) is IntentVerdict.OLD
     assert book.status("a") is LEAVING
     book.roster.left("a", 2.0)
     assert book.status("a") is LEFT
@@ -81,8 +81,8 @@ def test_a_newer_join_takes_the_leave_back():
     book = Book()
     book.join("a")
     book.roster.leave_intent("a", 5, 1.0)
-    assert book.roster.join_intent("a", 5, 1.0) is Verdict.OLD
-    assert book.roster.join_intent("a", 6, 1.0) is Verdict.NEWS
+    assert book.roster.join_intent("a", 5, 1.0) is IntentVerdict.OLD
+    assert book.roster.join_intent("a", 6, 1.0) is IntentVerdict.NEWS
     assert book.status("a") is ALIVE
     book.roster.left("a", 2.0)
     assert book.status("a") is FAILED
@@ -93,18 +93,18 @@ def test_a_second_leave_is_passed_on_once():
     book.join("a")
     book.roster.leave_intent("a", 5, 1.0)
     book.roster.left("a", 2.0)
-    assert book.roster.leave_intent("a", 9, 3.0) is Verdict.NEWS
-    assert book.roster.leave_intent("a", 9, 3.0) is Verdict.OLD
+    assert book.roster.leave_intent("a", 9, 3.0) is IntentVerdict.NEWS
+    assert book.roster.leave_intent("a", 9, 3.0) is IntentVerdict.OLD
 
 
 def test_intents_wait_for_the_member_and_expire():
     book = Book()
-    assert book.roster.leave_intent("a", 7, 0.0) is Verdict.NEWS
-    assert book.roster.join_intent("a", 6, 0.0) is Verdict.OLD
+    assert book.roster.leave_intent("a", 7, 0.0) is IntentVerdict.NEWS
+    assert book.roster.join_intent("a", 6, 0.0) is IntentVerdict.OLD
     book.join("a")
     assert book.status("a") is LEAVING
     assert book.roster.status_ltimes() == {"a": 6}, "peers get the time before the leave"
-    assert book.roster.join_intent("a", 7, 0.0) is Verdict.OLD
+    assert book.roster.join_intent("a", 7, 0.0) is IntentVerdict.OLD
     book.roster.join_intent("b", 3, 0.0)
     run_to_completion(book.roster.reap(301.0))
     book.join("b")
@@ -114,16 +114,16 @@ def test_intents_wait_for_the_member_and_expire():
 def test_a_flood_of_intents_for_made_up_names_is_bounded():
     book = Book()
     for number in range(INTENTS_MAX):
-        assert book.roster.join_intent(f"n{number}", 1, 0.0) is Verdict.NEWS
-    assert book.roster.join_intent("one more", 1, 0.0) is Verdict.OLD
+        assert book.roster.join_intent(f"n{number}", 1, 0.0) is IntentVerdict.NEWS
+    assert book.roster.join_intent("one more", 1, 0.0) is IntentVerdict.OLD
 
 
 def test_our_own_leave_is_refuted_unless_we_mean_it():
     book = Book()
     book.join("me")
-    assert book.roster.leave_intent("me", 4, 0.0, staying=True) is Verdict.REFUTE
+    assert book.roster.leave_intent("me", 4, 0.0, staying=True) is IntentVerdict.REFUTE
     assert book.status("me") is ALIVE
-    assert book.roster.leave_intent("me", 4, 0.0) is Verdict.NEWS
+    assert book.roster.leave_intent("me", 4, 0.0) is IntentVerdict.NEWS
 
 
 def test_prune_of_a_leaving_member_waits_and_spares_one_that_returned():
@@ -179,7 +179,7 @@ def test_ring_knows_duplicates_old_times_and_a_minimum():
 
 
 def test_snapshot_lines_give_the_state_back():
-    state = Snapshot()
+    state = SerfSnapshot()
     lines = [
         state.joined("a b", ("10.0.0.1", 8301)),
         state.joined("v6", ("fd00::1", 1)),
@@ -202,7 +202,7 @@ def test_snapshot_lines_give_the_state_back():
 
 def test_a_leave_forgets_unless_it_rejoins():
     lines = ["alive: a 1.2.3.4:5", "clock: 3", "leave"]
-    assert replay(lines) == Snapshot()
+    assert replay(lines) == SerfSnapshot()
     assert replay(lines, rejoin_after_leave=True).alive == {"a": "1.2.3.4:5"}
 
 
@@ -223,18 +223,18 @@ def test_coordinates_converge_to_the_round_trip_times():
 @pytest.mark.parametrize(
     ("other", "rtt_s"),
     [
-        (Coordinate((0.0,) * 3), 0.1),
-        (Coordinate(error=math.nan), 0.1),
-        (Coordinate(height=math.inf), 0.1),
-        (Coordinate(), -1.0),
-        (Coordinate(), 11.0),
+        (VivaldiCoordinate((0.0,) * 3), 0.1),
+        (VivaldiCoordinate(error=math.nan), 0.1),
+        (VivaldiCoordinate(height=math.inf), 0.1),
+        (VivaldiCoordinate(), -1.0),
+        (VivaldiCoordinate(), 11.0),
     ],
 )
-def test_useless_observations_change_nothing(other: Coordinate, rtt_s: float):
+def test_useless_observations_change_nothing(other: VivaldiCoordinate, rtt_s: float):
     client = CoordinateClient(random.Random(1))
     with pytest.raises(CoordinateError):
         client.update("x", other, rtt_s)
-    assert client.coordinate == Coordinate()
+    assert client.coordinate == VivaldiCoordinate()
 
 
 @settings(max_examples=200, deadline=None)
@@ -252,7 +252,7 @@ def test_useless_observations_change_nothing(other: Coordinate, rtt_s: float):
 def test_no_peer_can_make_our_coordinate_invalid(observations: list[Any]):
     client = CoordinateClient(random.Random(1))
     for vec, error, height, rtt_s in observations:
-        client.update("x", Coordinate(tuple(vec), error, 0.0, height), rtt_s)
+        client.update("x", VivaldiCoordinate(tuple(vec), error, 0.0, height), rtt_s)
         assert client.coordinate.valid
 
 
