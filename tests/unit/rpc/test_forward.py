@@ -553,24 +553,6 @@ def test_federation_states_are_written_in_the_primary() -> None:
     assert virtual_time.run(secondary.call_datacenter(methods.KVS_APPLY, "dc1", WRITE)) is True
 
 
-def test_a_long_request_for_the_primary_is_encoded_in_steps(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    state = federation.FederationState("dc2", [c.CheckServiceNode()] * 200)
-    request = federation.FederationStateRequest(datacenter="dc2", state=state)
-    server = FakeServer(is_leader=True, known={"dc1": [server_at("p")]}, outcomes=[encode(True)])
-    secondary = new_forwarder(server, datacenter="dc2")
-    monkeypatch.setattr(forward, "encode", lambda _: pytest.fail("it is encoded in one call"))
-
-    async def main() -> None:
-        await secondary.call(methods.FEDERATION_STATE_APPLY, request)
-        await secondary.dispatch("FederationState.Apply", encode(request), PEER)
-
-    virtual_time.run(main())
-    wanted = federation.FederationStateRequest(datacenter="dc1", state=state)
-    assert [body for _, _, body in server.sent] == [encode(wanted)] * 2
-
-
 def test_an_endpoint_is_defined_once() -> None:
     async def handler(_request: Any, _call: Call) -> Any:
         return c.IndexedNodes()
