@@ -1,6 +1,6 @@
 """Decides what a token may do with this agent: its endpoints, services and checks (agent/acl.go).
 
-The servers check the rights again before they write to the catalog. This module keeps the token of one
+The servers check the permissions again before they write to the catalog. This module keeps the token of one
 service from changing another service on the same machine.
 """
 
@@ -29,7 +29,7 @@ TOKEN_CHARS_MAX = 1024
 
 
 class Access:
-    """Rights on one agent."""
+    """Permissions on one agent."""
 
     def __init__(
         self,
@@ -43,11 +43,11 @@ class Access:
         self._valid: set[str] = set()
 
     async def authorizer(self, token: str) -> Authorizer:
-        """The rights of a token. Raises `AclNotFoundError`, `RootDeniedError` and others."""
+        """The permissions of a token. Raises `AclNotFoundError`, `RootDeniedError` and others."""
         return self.known(token) or await self._resolver.resolve(token)
 
     def known(self, token: str) -> Authorizer | None:
-        """Returns the rights of a token, or None if a server has to be asked for them."""
+        """Returns the permissions of a token, or None if a server has to be asked for them."""
         if not self._resolver.settings.enabled:
             return EVERYTHING
         if token in ROOTS:
@@ -73,8 +73,8 @@ class Access:
         self._valid.add(token)
         return True
 
-    async def rights(self, token: str) -> Authorizer | None:
-        """Returns the present rights of a token, or None if it cannot be resolved."""
+    async def try_authorizer(self, token: str) -> Authorizer | None:
+        """Returns the present permissions of a token, or None if it cannot be resolved."""
         try:
             return await self.authorizer(token)
         except DomainError:
@@ -98,7 +98,7 @@ class Access:
         _require(authorizer.operator_read() or self._tokens.is_agent_master(token))
 
     async def require_operator_read(self, token: str) -> Authorizer:
-        """Returns the token's rights. Raises a `PermissionDeniedError` that names the missing rule."""
+        """Returns the token's permissions. Raises a `PermissionDeniedError` that names the missing rule."""
         authorizer = await self.authorizer(token)
         if not authorizer.operator_read():
             raise PermissionDeniedError('the token needs operator = "read"')
@@ -152,7 +152,7 @@ class Access:
 
     # -- registrations ---------------------------------------------------------------------
 
-    async def vet_service(
+    async def require_service_write(
         self, token: str, service: NodeService, check_ids: Iterable[str] = ()
     ) -> None:
         """Raises `PermissionDeniedError` unless the token may register the service with these checks."""
@@ -163,8 +163,8 @@ class Access:
     ) -> None:
         """Raises `PermissionDeniedError` unless the caller may register the service with these checks.
 
-        The caller must also have the right to write any service or check that has one of these IDs now. A
-        proxy needs the right to write its destination as well, because it answers for it.
+        The caller must also have permission to write any service or check that has one of these IDs now. A
+        proxy needs permission to write its destination as well, because it answers for it.
         """
         service_id = service.id or service.service
         existing = self._local.service(service_id)
@@ -179,7 +179,7 @@ class Access:
         for check_id in check_ids:
             self._authorize_check_id(authorizer, check_id, service_id)
 
-    async def vet_aliases(self, token: str, checks: Iterable[CheckType]) -> None:
+    async def require_alias_read(self, token: str, checks: Iterable[CheckType]) -> None:
         """Refuse checks that follow a service of this agent which the caller may not read.
 
         They show its state and the output of its checks.
@@ -194,7 +194,7 @@ class Access:
     def authorize_service_update(self, authorizer: Authorizer, service_id: str) -> None:
         """Raises `PermissionDeniedError` unless the caller may change or remove this service.
 
-        If there is no such service, callers with limited rights get a `DomainError`.
+        If there is no such service, callers with limited permissions get a `DomainError`.
         """
         existing = self._local.service(service_id)
         if authorizer.is_unrestricted():
@@ -205,7 +205,7 @@ class Access:
         self._authorize_owner(authorizer, existing.service)
 
     def authorize_maintenance(self, authorizer: Authorizer, service_id: str | None) -> None:
-        """Requires the right to begin or end maintenance of a service, or of the node for None."""
+        """Requires permission to begin or end maintenance of a service, or of the node for None."""
         if service_id is None:
             _require(authorizer.node_write(self._node))
         else:
@@ -214,14 +214,14 @@ class Access:
     def authorize_check(self, authorizer: Authorizer, check: HealthCheck) -> None:
         """Raises `PermissionDeniedError` unless the caller may register the check.
 
-        The caller must also have the right to write the check that has its ID now.
+        The caller must also have permission to write the check that has its ID now.
         """
         service = self._local.service(check.service_id) if check.service_id else None
         self._authorize_owner(authorizer, service.service if service else check.service_name)
         self._authorize_check_id(authorizer, check.check_id, check.service_id)
 
     def _authorize_check_id(self, authorizer: Authorizer, check_id: str, service_id: str) -> None:
-        """Requires the right to write the service or node of the check that has this ID now."""
+        """Requires permission to write the service or node of the check that has this ID now."""
         if is_reserved_check(check_id, service_id):
             self._authorize_owner(authorizer, "")
         existing = self._local.check(check_id)
@@ -231,7 +231,7 @@ class Access:
     def authorize_check_update(self, authorizer: Authorizer, check_id: str) -> None:
         """Raises `PermissionDeniedError` unless the caller may change or remove this check.
 
-        If there is no such check, callers with limited rights get a `DomainError`.
+        If there is no such check, callers with limited permissions get a `DomainError`.
         """
         if authorizer.is_unrestricted():
             return
@@ -242,11 +242,11 @@ class Access:
 
     def _unknown(self, text: str, authorizer: Authorizer) -> DomainError:
         """Only callers who could find out by registering it learn that an ID is free."""
-        told = authorizer.service_write_any() or authorizer.node_write(self._node)
-        return DomainError(text) if told else PermissionDeniedError()
+        may_know = authorizer.service_write_any() or authorizer.node_write(self._node)
+        return DomainError(text) if may_know else PermissionDeniedError()
 
     def _authorize_owner(self, authorizer: Authorizer, service: str) -> None:
-        """Requires the right to write the service, or the node if `service` is empty.
+        """Requires permission to write the service, or the node if `service` is empty.
 
         The error does not name a service that the caller may not see.
         """

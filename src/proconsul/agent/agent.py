@@ -24,8 +24,8 @@ from proconsul.agent.core import AgentCore
 from proconsul.agent.events import FiredEvent, UserEvents
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.membership import AgentMembership
+from proconsul.agent.mesh.certificate_reporter import CertificateReporter
 from proconsul.agent.mesh.connect import AgentConnect
-from proconsul.agent.mesh.holdings import CertificateReporter
 from proconsul.agent.mesh.leaf import LeafManager
 from proconsul.agent.self_view import program_stats, self_view
 from proconsul.agent.services.configured import ConfiguredDefinitions
@@ -119,7 +119,7 @@ class Agent:
             self.scope,
             self._rng,
             self._clock,
-            self.access.rights,
+            self.access.try_authorizer,
         )
         self.configured = ConfiguredDefinitions(self.registrations, self.local)
         self.guarded = GuardedRegistrations(
@@ -135,7 +135,12 @@ class Agent:
         """Certificates, and the cache that holds the mesh's roots and intentions."""
         identity, core = self.settings.identity, self.core
         self.cache = Cache(
-            core.rpc, self.scope, self._rng, self.metrics, self.settings.cache, self.access.rights
+            core.rpc,
+            self.scope,
+            self._rng,
+            self.metrics,
+            self.settings.cache,
+            self.access.try_authorizer,
         )
         leaves = LeafManager(
             identity.datacenter, core.call, self.cache, self.scope, self._rng, self._clock.wall
@@ -143,7 +148,7 @@ class Agent:
         self.connect = AgentConnect(identity, self.cache, leaves, self.access.authorizer, core.rpc)
         self.certificates = CertificateWatch(self.metrics)
         self.certificates.uses += core.certificates()
-        self._holdings = CertificateReporter(
+        self._certificate_reporter = CertificateReporter(
             identity.node_name, core, self.certificates.uses, leaves, self.scope
         )
 
@@ -190,7 +195,7 @@ class Agent:
     async def leave(self, token: str) -> None:
         """Leave gracefully and return when that is done, so that the request can be answered."""
         await self.access.require_agent_write(token)
-        # The agent leaves even if the client does not wait for the answer.
+        # The agent leaves even if the client does not wait for the response.
         await asyncio.shield(self.depart())
 
     def depart(self) -> asyncio.Task[None]:
@@ -238,9 +243,9 @@ class Agent:
             delay = self._rng.uniform(0, NEW_LEADER_S_MAX)
             asyncio.get_running_loop().call_later(delay, self.anti_entropy.trigger_full)
         if isinstance(event, UserEvent):
-            self.events.heard(event)
+            self.events.receive(event)
         if isinstance(event, QueryEvent):
-            self._holdings.heard(event)
+            self._certificate_reporter.handle_query(event)
         if not isinstance(event, MemberEvent):
             return
         joined = event.kind is MemberEventKind.JOIN

@@ -1,17 +1,17 @@
-"""The agent's cache keeps answers of servers, and refreshes them (`agent/cache/cache.go`).
+"""The agent's cache keeps responses of servers, and refreshes them (`agent/cache/cache.go`).
 
-An entry has the answer to one request: a type of request with its datacenter, token and parameters. For most
-types, a blocking query stays open as long as somebody has asked within the last three days. A cached answer
-is then as fresh as the connection to the servers. Other types keep an answer until `max-age` or
-`must-revalidate` asks for a newer one. If a refresh fails, the old answer stays. After several failures,
+An entry has the response to one request: a type of request with its datacenter, token and parameters. For
+most types, a blocking query stays open as long as somebody has asked within the last three days. A cached
+answer is then as fresh as the connection to the servers. Other types keep a response until `max-age` or
+`must-revalidate` asks for a newer one. If a refresh fails, the old response stays. After several failures,
 the next attempt is delayed.
 
-A client cannot cause many refreshes by asking once. An answer that has changed a few times without being
+A client cannot cause many refreshes by asking once. A response that has changed a few times without being
 asked for is forgotten, and nothing is stored for callers who may not read a service. If the cache has no
-room, the servers are asked each time (`cache_entries`).
+capacity, the servers are asked each time (`cache_entries`).
 
-An answer is given from memory only while its token has the rights that it had when the answer was fetched.
-Otherwise the servers are asked again, and check the token themselves.
+A response is given from memory only while its token has the permissions that it had when the response was
+fetched. Otherwise the servers are asked again, and check the token themselves.
 """
 
 from __future__ import annotations
@@ -41,17 +41,18 @@ from proconsul.util.clock import Rng
 from proconsul.util.defaults import QUERY_RETRY_S
 
 UNASKED_MAX = 3
-"""An entry is forgotten after so many new answers that nobody asked for."""
+"""An entry is forgotten after so many new responses that nobody asked for."""
 BACKOFF_AFTER = 3
 """After so many failed refreshes, the next one is delayed."""
 _NS = 1_000_000_000
 
 ResolveAuthorizer = Callable[[str], Awaitable[Authorizer | None]]
-"""Returns the present rights of a token: the same object for the same rights, None for an unknown token."""
+"""Returns the present permissions of a token: the same object for the same permissions, None for an unknown
+token."""
 
 
 class CacheMeta(Struct, frozen=True):
-    """Whether an answer came from the cache, and for how long it may be out of date (`age_s`)."""
+    """Whether a response came from the cache, and for how long it may be out of date (`age_s`)."""
 
     hit: bool = False
     age_s: float = 0.0
@@ -66,7 +67,7 @@ class CacheOptions(Struct, frozen=True):
 
 
 class StaleOrDeadError(DomainError):
-    """The servers gave no first answer within the time limit of the request."""
+    """The servers gave no first response within the time limit of the request."""
 
     def __init__(self) -> None:
         super().__init__("internal error: response type not correct")
@@ -82,10 +83,10 @@ class Cache:
         rng: Rng,
         metrics: Metrics,
         options: CacheOptions,
-        rights: ResolveAuthorizer,
+        resolve: ResolveAuthorizer,
     ) -> None:
         self._rpc, self._scope, self._rng, self._metrics = rpc, scope, rng, metrics
-        self._rights = rights
+        self._resolve = resolve
         self._options = options
         self._entries = CacheEntries()
         self._sweep: asyncio.TimerHandle | None = None
@@ -103,10 +104,10 @@ class Cache:
     async def get(
         self, kind: CacheType[QueryT, ResponseT], request: QueryT
     ) -> tuple[ResponseT, CacheMeta]:
-        """The answer to `request`, from memory if it may be. Raises what the servers answered.
+        """The response to `request`, from memory if it may be. Raises what the servers answered.
 
-        A `min_query_index` waits for a newer answer, for `max_query_time_ns` at most (0: for ever). The wait
-        also ends if the rows change under the same index, and after `AHEAD_S` if the index is lower.
+        A `min_query_index` waits for a newer response, for `max_query_time_ns` at most (0: for ever). The
+        wait also ends if the rows change under the same index, and after `AHEAD_S` if the index is lower.
         """
         key = kind.key(request)
         loop = asyncio.get_running_loop()
@@ -116,17 +117,17 @@ class Cache:
         awaited: CacheEntry | None = None
         seen = None
         while True:
-            rights = await self._rights(request.token) if kind.depends_on_rights else None
-            if rights is not None and not kind.may_read(rights, request):
+            authorizer = await self._resolve(request.token) if kind.depends_on_permissions else None
+            if authorizer is not None and not kind.may_read(authorizer, request):
                 return await self._uncached(kind, request, blocks=first)
             entry = self._entries.get(key) or awaited  # which may have been forgotten meanwhile
-            if entry is not None and entry.valid and kind.depends_on_rights:
+            if entry is not None and entry.valid and kind.depends_on_permissions:
                 # Only servers can resolve a token that is unknown here: another datacenter's, or none.
-                is_unresolved = rights is None and first
-                if is_unresolved or entry.rights is not rights:
+                is_unresolved = authorizer is None and first
+                if is_unresolved or entry.authorizer is not authorizer:
                     self._entries.remove(entry)
                     entry = awaited = None
-            if entry is not None and self._answers(entry, request, revalidate, seen):
+            if entry is not None and self._satisfies(entry, request, revalidate, seen):
                 return entry.value, self._hit(entry, first)
             if awaited is not None and awaited.error is not None:
                 raise awaited.error
@@ -134,7 +135,7 @@ class Cache:
                 missed = "miss_block" if request.min_query_index else "miss_new"
                 self._metrics.incr(f"consul.consul.cache.{kind.name}.{missed}", 1)
                 first = False
-            entry = self._fetch(key, kind, request, rights)
+            entry = self._fetch(key, kind, request, authorizer)
             if entry is None:
                 return await self._uncached(kind, request, blocks=seen is None)
             awaited = entry
@@ -147,18 +148,18 @@ class Cache:
                 async with asyncio.timeout_at(None if deadline == math.inf else deadline):
                     await entry.changed.wait()
             except TimeoutError:
-                return await self._unchanged(entry, kind, request, rights)
+                return await self._unchanged(entry, kind, request, authorizer)
             finally:
                 entry.waiting -= 1
             revalidate = False
 
     async def _unchanged(
-        self, entry: CacheEntry, kind: CacheType, request: Any, rights: Authorizer | None
+        self, entry: CacheEntry, kind: CacheType, request: Any, authorizer: Authorizer | None
     ) -> tuple[Any, CacheMeta]:
-        """The answer when nothing newer came in time. `rights` are those with which the wait began."""
+        """The response when nothing newer came in time. The wait began with `authorizer`."""
         if entry.value is None:
             raise StaleOrDeadError from None
-        if kind.depends_on_rights and await self._rights(request.token) is not rights:
+        if kind.depends_on_permissions and await self._resolve(request.token) is not authorizer:
             return await self._uncached(kind, request, blocks=False)
         return entry.value, CacheMeta(index=entry.index)
 
@@ -168,13 +169,13 @@ class Cache:
         """Asks the servers, and does not cache the response."""
         if not blocks:
             request = msgspec.structs.replace(request, min_query_index=0)
-        value, index = await self._answered(kind, request)
+        value, index = await self._query(kind, request)
         return value, CacheMeta(index=index)
 
     # -- one answer
 
     @staticmethod
-    def _answers(entry: CacheEntry, request: QueryOptions, revalidate: bool, seen: Any) -> bool:
+    def _satisfies(entry: CacheEntry, request: QueryOptions, revalidate: bool, seen: Any) -> bool:
         """Returns True if the entry satisfies the request. `seen` is its value before the caller's wait."""
         kind = entry.kind
         if not entry.valid:
@@ -192,7 +193,7 @@ class Cache:
             self._metrics.incr(f"consul.consul.cache.{entry.kind.name}.hit", 1)
         since = entry.lost_contact_at if entry.kind.refresh else entry.fetched_at
         entry.expires_at = now + entry.kind.ttl_s
-        self._entries.asked(entry)
+        self._entries.touch(entry)
         return CacheMeta(first, 0.0 if since is None else now - since, entry.index)
 
     # -- fetching
@@ -202,15 +203,15 @@ class Cache:
         return None if rate is None else RateLimiter(rate, self._options.fetch_burst)
 
     def _fetch(
-        self, key: Hashable, kind: CacheType, request: Any, rights: Authorizer | None
+        self, key: Hashable, kind: CacheType, request: Any, authorizer: Authorizer | None
     ) -> CacheEntry | None:
-        """Starts to fetch the entry, unless that is under way. Its `changed` is set when it is done.
+        """Starts to fetch the entry, unless that is in flight. Its `changed` is set when it is done.
 
-        Returns None if there is no room for another entry.
+        Returns None if there is no capacity for another entry.
         """
         entry = self._entries.get(key)
         if entry is None:
-            entry = CacheEntry(key, kind, client.get(), self._limiter(), rights)
+            entry = CacheEntry(key, kind, client.get(), self._limiter(), authorizer)
             entry.request_size = request_bytes(request)
             entry.expires_at = asyncio.get_running_loop().time() + kind.ttl_s
             if not self._entries.add(entry):
@@ -232,9 +233,9 @@ class Cache:
             await self._fetch_once(entry, request)
             # Otherwise these rows would be served once the token has its former permissions again.
             is_mislabelled = (
-                entry.kind.depends_on_rights
+                entry.kind.depends_on_permissions
                 and entry.error is None
-                and await self._rights(request.token) is not entry.rights
+                and await self._resolve(request.token) is not entry.authorizer
             )
             entry.fetching = False
             changed, entry.changed = entry.changed, asyncio.Event()
@@ -252,15 +253,15 @@ class Cache:
         """Whether an entry is kept after it was fetched."""
         if (error := entry.error) is not None:
             return entry.valid and not (is_permission_denied(error) or ACL_NOT_FOUND in str(error))
-        entry.unasked = 0 if entry.waiting else entry.unasked + 1
-        return entry.unasked < UNASKED_MAX
+        entry.unread_updates = 0 if entry.waiting else entry.unread_updates + 1
+        return entry.unread_updates < UNASKED_MAX
 
     async def _fetch_once(self, entry: CacheEntry, request: Any) -> None:
         kind, loop = entry.kind, asyncio.get_running_loop()
         try:
             if entry.limiter is not None:
                 await entry.limiter.wait()
-            value, index = await self._ask(entry, request)
+            value, index = await self._query_entry(entry, request)
         except Exception as error:  # noqa: BLE001 - raised again for the callers
             entry.error = error
             entry.failures += 1
@@ -271,23 +272,23 @@ class Cache:
             entry.error = None
             entry.failures = 0 if index > 0 else entry.failures + 1
             entry.lost_contact_at = None
-            self._entries.answered(entry, value)
+            self._entries.store(entry, value)
             entry.index, entry.valid = max(index, 1), True
             entry.fetched_at = loop.time()
             self._count(kind, "fetch_success")
 
-    async def _ask(self, entry: CacheEntry, request: Any) -> tuple[Any, int]:
-        """The servers' answer and its index (0: it has none)."""
+    async def _query_entry(self, entry: CacheEntry, request: Any) -> tuple[Any, int]:
+        """The servers' response and its index (0: it has none)."""
         kind = entry.kind
         changes: dict[str, Any] = {"allow_stale": True} if kind.allow_stale else {}
         if kind.blocking:
             # After a failure, the same index may stand for the data of a restored backup.
             changes["min_query_index"] = entry.index if entry.error is None else 0
             changes["max_query_time_ns"] = int(kind.query_timeout_s * _NS)
-        asked = msgspec.structs.replace(request, **changes) if changes else request
-        return await self._answered(kind, asked)
+        touch = msgspec.structs.replace(request, **changes) if changes else request
+        return await self._query(kind, touch)
 
-    async def _answered(self, kind: CacheType, request: Any) -> tuple[Any, int]:
+    async def _query(self, kind: CacheType, request: Any) -> tuple[Any, int]:
         value = await self._rpc(kind.method, request)
         return value, value.index if isinstance(value, QueryMeta) else 0
 

@@ -25,20 +25,20 @@ ENTRIES_PER_CLIENT_MAX = 128
 BYTES_MAX = 128 << 20
 """The estimated size of all requests and answers when they are encoded."""
 _SAMPLE, _TEXT_SAMPLE = 8, 256
-"""How many rows of an answer are measured, and how many items of a list of texts."""
+"""How many rows of a response are measured, and how many items of a list of texts."""
 _FIELD_BYTES = 12
 """The usual size of the name of a field, with the headers of msgpack."""
 
 
 class CacheEntry(Struct, eq=False):
-    """One request, and the last answer to it."""
+    """One request, and the last response to it."""
 
     key: Hashable
     kind: CacheType
     client: Hashable
     """The client that asked first. It is empty for the agent itself, which has no limit of its own."""
     limiter: RateLimiter | None
-    rights: Authorizer | None
+    authorizer: Authorizer | None
     value: Any = None
     valid: bool = False
     index: int = 0
@@ -55,11 +55,11 @@ class CacheEntry(Struct, eq=False):
     size: int = 0
     """Estimated bytes of `value`."""
     waiting: int = 0
-    """How many callers wait for the next answer."""
-    unasked: int = 0
-    """How many answers have come since somebody last asked."""
+    """How many callers wait for the next response."""
+    unread_updates: int = 0
+    """How many responses have come since somebody last asked."""
 
-    def end(self) -> None:
+    def stop(self) -> None:
         """Stop refreshing, and wake all who wait."""
         if self.task is not None and self.task is not asyncio.current_task():
             self.task.cancel()
@@ -85,41 +85,41 @@ class CacheEntries:
         return self._all.get(key)
 
     def add(self, entry: CacheEntry) -> bool:
-        """Add an entry, and remove an old one if necessary. Returns False if there is no room."""
+        """Add an entry, and remove an old one if necessary. Returns False if there is no capacity."""
         own = self._of_client.get(entry.client, {})
-        if entry.client and len(own) >= ENTRIES_PER_CLIENT_MAX and not self._make_room(own):
+        if entry.client and len(own) >= ENTRIES_PER_CLIENT_MAX and not self._evict(own):
             return False
-        if len(self._all) >= ENTRIES_MAX and not self._make_room(self._all):
+        if len(self._all) >= ENTRIES_MAX and not self._evict(self._all):
             return False
         while self._bytes + entry.request_size > BYTES_MAX:
-            if not self._make_room(self._all):
+            if not self._evict(self._all):
                 return False
         self._bytes += entry.request_size
         self._all[entry.key] = entry
         self._of_client.setdefault(entry.client, {})[entry.key] = entry
         return True
 
-    def asked(self, entry: CacheEntry) -> None:
-        """Somebody asked for an entry, so it will be the last one to be removed."""
-        entry.unasked = 0
+    def touch(self, entry: CacheEntry) -> None:
+        """Marks an entry as used, so that it is evicted last."""
+        entry.unread_updates = 0
         if self._all.get(entry.key) is entry:
             for entries in (self._all, self._of_client[entry.client]):
                 entries[entry.key] = entries.pop(entry.key)
 
-    def answered(self, entry: CacheEntry, value: Any) -> None:
-        """An entry has a new answer. Others make room for it if it is large."""
+    def store(self, entry: CacheEntry, value: Any) -> None:
+        """Stores a new response, and evicts other entries if they exceed `BYTES_MAX`."""
         entry.value = value
         if self._all.get(entry.key) is not entry:
             return
         size = _estimated_bytes(value)
         self._bytes += size - entry.size
         entry.size = size
-        while self._bytes > BYTES_MAX and self._make_room(self._all):
+        while self._bytes > BYTES_MAX and self._evict(self._all):
             pass
 
     def remove(self, entry: CacheEntry) -> None:
         """Remove an entry. Does nothing if it is removed already."""
-        entry.end()
+        entry.stop()
         if self._all.get(entry.key) is not entry:
             return
         del self._all[entry.key]
@@ -129,7 +129,7 @@ class CacheEntries:
             del self._of_client[entry.client]
         self._bytes -= entry.request_size + entry.size
 
-    def _make_room(self, entries: dict[Hashable, CacheEntry]) -> bool:
+    def _evict(self, entries: dict[Hashable, CacheEntry]) -> bool:
         """Remove the entry that nobody has asked for the longest time, if any may be removed."""
         oldest = next((entry for entry in entries.values() if not entry.waiting), None)
         if oldest is None:

@@ -26,20 +26,20 @@ class CacheType(Struct, Generic[RequestT, ResponseT], frozen=True):
     allow_stale: bool = True
     per_token: bool = True
     """Whether requests for other datacenters or with other tokens have separate entries."""
-    depends_on_rights: bool = True
-    """Whether the answer depends on the token's rights."""
-    may_read: Callable[[Authorizer, RequestT], bool] = lambda _rights, _request: True
-    """Whether a token with these rights can get any rows."""
+    depends_on_permissions: bool = True
+    """Whether the response depends on the token's permissions."""
+    may_read: Callable[[Authorizer, RequestT], bool] = lambda _authorizer, _request: True
+    """Whether a token with these permissions can get any rows."""
     ttl_s: float = _DAYS_S
     """How long an entry is kept after the last request."""
     query_timeout_s: float = 600.0
 
     def key(self, request: Any) -> Hashable:
         """The key of the entry for a request."""
-        asked = tuple(_hashable(getattr(request, name)) for name in self.fields)
+        values = tuple(_hashable(getattr(request, name)) for name in self.fields)
         if not self.per_token:
-            return (self.name, *asked)
-        return (self.name, request.datacenter, request.token, *asked)
+            return (self.name, *values)
+        return (self.name, request.datacenter, request.token, *values)
 
 
 def _hashable(value: Any) -> Hashable:
@@ -52,12 +52,12 @@ def _hashable(value: Any) -> Hashable:
     return value  # type: ignore[no-any-return]
 
 
-def _may_read_service(rights: Authorizer, request: Any) -> bool:
-    return rights.service_read(request.service_name)
+def _may_read_service(authorizer: Authorizer, request: Any) -> bool:
+    return authorizer.service_read(request.service_name)
 
 
-def _may_read_intentions(rights: Authorizer, request: Any) -> bool:
-    return all(rights.intention_read(entry.name) for entry in request.match.entries or ())
+def _may_read_intentions(authorizer: Authorizer, request: Any) -> bool:
+    return all(authorizer.intention_read(entry.name) for entry in request.match.entries or ())
 
 
 _IN_DATACENTER = ("node_meta_filters", "filter")
@@ -67,7 +67,7 @@ _OF_SERVICE = (
 )  # fmt: skip
 
 CA_ROOTS = CacheType(
-    "connect-ca-root", methods.CONNECT_CA_ROOTS, (), allow_stale=False, depends_on_rights=False
+    "connect-ca-root", methods.CONNECT_CA_ROOTS, (), allow_stale=False, depends_on_permissions=False
 )
 DATACENTERS = CacheType(
     "catalog-datacenters",
@@ -76,13 +76,13 @@ DATACENTERS = CacheType(
     refresh=False,
     blocking=False,
     per_token=False,
-    depends_on_rights=False,
+    depends_on_permissions=False,
 )
 LIST_SERVICES = CacheType(
     "catalog-list-services",
     methods.CATALOG_LIST_SERVICES,
     _IN_DATACENTER,
-    may_read=lambda rights, _request: rights.service_read_any(),
+    may_read=lambda authorizer, _request: authorizer.service_read_any(),
 )
 CATALOG_SERVICES = CacheType(
     "catalog-services", methods.CATALOG_SERVICE_NODES, _OF_SERVICE, may_read=_may_read_service
@@ -94,7 +94,7 @@ NODE_SERVICES = CacheType(
     "node-services",
     methods.CATALOG_NODE_SERVICES,
     ("node", "filter"),
-    may_read=lambda rights, request: rights.node_read(request.node),
+    may_read=lambda authorizer, request: authorizer.node_read(request.node),
 )
 DISCOVERY_CHAIN = CacheType(
     "compiled-discovery-chain",
@@ -103,7 +103,7 @@ DISCOVERY_CHAIN = CacheType(
         "name", "evaluate_in_datacenter", "evaluate_in_namespace", "override_mesh_gateway",
         "override_protocol", "override_connect_timeout_ns",
     ),
-    may_read=lambda rights, request: rights.service_read(request.name),
+    may_read=lambda authorizer, request: authorizer.service_read(request.name),
 )  # fmt: skip
 PREPARED_QUERY = CacheType(
     "prepared-query",

@@ -91,7 +91,7 @@ def mesh_certificates(identity: Identity, connect: ConnectQueries) -> list[Use]:
 
 
 class CertificateWatch:
-    """Looks at the certificates in `uses`, regularly (`run`) or at once (`look`). `uses` may grow."""
+    """Looks at the certificates in `uses`, regularly (`run`) or immediately (`look`). `uses` may grow."""
 
     def __init__(self, metrics: Metrics, clock: Callable[[], float] = time.time) -> None:
         """`clock` gives seconds since the Unix epoch."""

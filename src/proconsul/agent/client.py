@@ -38,7 +38,7 @@ from proconsul.rpc.cross_dc import CALL_S
 from proconsul.rpc.dependencies import Dependencies
 from proconsul.rpc.dialer import HopError
 from proconsul.rpc.direct_dialer import DirectDialer
-from proconsul.rpc.expansion import decoded_answer
+from proconsul.rpc.expansion import decode_response
 from proconsul.rpc.limits import Rates
 from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.pool import ConnectionPool
@@ -86,7 +86,7 @@ class ClientCore:
         dialer = DirectDialer(self.tls, identity.domain, config.rpc_source)
         self.pool, self._snapshots = ConnectionPool(dialer, metrics), SnapshotRelay(dialer)
         self._gossip = LoopThread("gossip")
-        """Gossip has a thread of its own, so that other members get answers even if this agent is busy."""
+        """Gossip has a thread of its own, so that other members get responses even if this agent is busy."""
         self.lan = self._lan_pool()
         self.wan: GossipPool | None = None
         self.federation: Federation | None = None
@@ -163,7 +163,7 @@ class ClientCore:
         await self.lan.leave()
 
     async def aclose(self) -> None:
-        """Stop at once. Idempotent."""
+        """Stop immediately. Idempotent."""
         if self._gossip.has_ended:
             return
         await self._scope.aclose()
@@ -191,7 +191,7 @@ class ClientCore:
         self.on_lan_event(event)
 
     async def call(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
-        """Returns the answer of a server. Tries others for as long as `rpc_hold_timeout`.
+        """Returns the response of a server. Tries others for as long as `rpc_hold_timeout`.
 
         A query does not block again after a failure: the next server may have been restored from a backup,
         where the same index stands for other data. At a restore, Consul's servers end a query early with the
@@ -218,8 +218,8 @@ class ClientCore:
             failure: ProconsulError = errors.NoServersError()
             if server is not None:
                 try:
-                    answer = await self.pool.rpc(server.destination, method.name, body, deadline)
-                    return await decoded_answer(method, answer)
+                    response = await self.pool.rpc(server.destination, method.name, body, deadline)
+                    return await decode_response(method, response)
                 except BusyError:  # this agent is busy, and the server is not to blame
                     raise
                 except ProconsulError as error:

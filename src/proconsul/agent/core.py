@@ -55,7 +55,7 @@ class AgentCore(Protocol):
         ...
 
     async def aclose(self) -> None:
-        """Stop everything at once. Idempotent."""
+        """Stop everything immediately. Idempotent."""
         ...
 
     async def call(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
@@ -67,7 +67,7 @@ class AgentCore(Protocol):
         ...
 
     def try_rpc(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT | None:
-        """The answer of `rpc` if it is known here without waiting, else None.
+        """The response of `rpc` if it is known here without waiting, else None.
 
         None is always allowed. This saves hot reads a task.
         """
@@ -78,7 +78,8 @@ class AgentCore(Protocol):
         ...
 
     def contact_if_unchanged(self, dependencies: Dependencies) -> tuple[bool, int] | None:
-        """None unless `try_rpc` would give the answer with these grounds again while its watch is current.
+        """None unless `try_rpc` would give the response with these dependencies again while its watch is
+        current.
 
         Otherwise whether a leader is known, and the nanoseconds since its last message. Only these may have
         changed.
@@ -86,7 +87,7 @@ class AgentCore(Protocol):
         ...
 
     def state_version(self) -> int | None:
-        """Changes whenever an answer of `try_rpc` may change; None if `try_rpc` never answers."""
+        """Changes whenever a response of `try_rpc` may change; None if `try_rpc` never answers."""
         ...
 
     async def snapshot(

@@ -126,12 +126,12 @@ class UserEvents:
         """An event object that is set when the next user event has arrived."""
         return self._changed
 
-    def heard(self, said: GossipEvent) -> None:
+    def receive(self, message: GossipEvent) -> None:
         """Keep an event of gossip if a user sent it and its filters match this agent."""
-        if not said.name.startswith(USER_EVENT_PREFIX):
+        if not message.name.startswith(USER_EVENT_PREFIX):
             return
         try:
-            event = decode_event(said.payload)
+            event = decode_event(message.payload)
         except WireError as error:
             log.error("Failed to decode event: error=%s", error)
             return
@@ -141,22 +141,22 @@ class UserEvents:
                 event.version,
                 event.name,
             )
-        heard = ReceivedEvent(event, said.ltime)
+        received = ReceivedEvent(event, message.ltime)
         if not (self._waiting or event.node_filter or event.service_filter):
-            self._accept(heard)
+            self._accept(received)
         elif len(self._waiting) >= WAITING_MAX:
             log.warning("dropping an event, because too many are waiting: event=%s", event.name)
         else:
-            self._waiting.append(heard)
+            self._waiting.append(received)
             if len(self._waiting) == 1:
-                _ = start_steps(self._filtered(), internal=True)
+                _ = start_steps(self._apply_filters(), internal=True)
 
-    def _filtered(self) -> Steps[None]:
+    def _apply_filters(self) -> Steps[None]:
         """Applies the filters of the waiting events in order, and in steps, since they may be slow."""
         while self._waiting:
             event = self._waiting[0].event
             try:
-                if self._meant(event):
+                if self._matches(event):
                     self._accept(self._waiting[0])
             except RegexpError as error:
                 log.error("Failed to parse filter for event: event=%s error=%s", event.name, error)
@@ -166,8 +166,8 @@ class UserEvents:
             if self._waiting:
                 yield
 
-    def _accept(self, heard: ReceivedEvent) -> None:
-        event = heard.event
+    def _accept(self, received: ReceivedEvent) -> None:
+        event = received.event
         if event.name == REMOTE_EXEC:
             if self._remote_exec is None:
                 log.info("ignoring remote exec event, disabled.: event_id=%s", event.id)
@@ -175,11 +175,11 @@ class UserEvents:
                 self._remote_exec(event)
             return
         log.debug("new event: event_name=%s event_id=%s", event.name, event.id)
-        self._recent.append(heard)
+        self._recent.append(received)
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
 
-    def _meant(self, event: FiredEvent) -> bool:
+    def _matches(self, event: FiredEvent) -> bool:
         """Whether the filters match this agent. Raises `RegexpError` for an invalid filter."""
         if event.node_filter and not _select(event.node_filter, (self._node,)):
             return False

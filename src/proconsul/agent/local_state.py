@@ -2,7 +2,7 @@
 
 The agent is the authority for its own node; `agent.sync` brings the catalog in
 line (Consul's `agent/local/state.go`). Everything that changes an agent's registrations goes through
-here. Subscribers are told of every change, synchronously.
+here. Subscribers are notified of every change, synchronously.
 """
 
 from __future__ import annotations
@@ -60,7 +60,8 @@ class LocalState:
         self._subscribers: dict[str | None, dict[Callable[[], None], None]] = {}
         """Ordered sets of callbacks, by the service ID that they follow. Those under None follow all."""
         self.capacity = Capacity()
-        """Deregistered entries keep their room until they are forgotten, since they are still in memory."""
+        """Deregistered entries keep their capacity until they are forgotten, since they are still in
+        memory."""
         self.node_in_sync = False
         self.version = 0
         """Grows with every change."""

@@ -14,7 +14,8 @@ log = logging.getLogger("proconsul.agent")
 
 
 class AgentMembership:
-    """Every method needs a `token` with the rights for it. `wan` stands for the pool of all datacenters."""
+    """Every method needs a `token` with the permissions for it. `wan` stands for the pool of all
+    datacenters."""
 
     def __init__(self, datacenter: str, core: AgentCore, access: Access) -> None:
         self._datacenter, self._core, self._access = datacenter, core, access

@@ -1,9 +1,9 @@
-"""Commands that operators run on many nodes at once (`agent/remote_exec.go`).
+"""Commands that operators run on many nodes concurrently (`agent/remote_exec.go`).
 
 A user event names a prefix of keys and a session. The agent reads the job from there, and writes an
 acknowledgement, the output and the exit status back. The session locks each of these keys, so they disappear
 together with it. This is off by default, because anybody who may write events and keys can run commands with
-the agent's rights.
+the agent's permissions.
 """
 
 from __future__ import annotations
@@ -131,8 +131,8 @@ class RemoteExec:
             async with command:
                 number = 0
                 silence_s = max(spec.wait / _NS, WAIT_S_MIN)
-                async for piece in command.output(OUTPUT_BYTES, OUTPUT_IDLE_S, silence_s):
-                    await self._write(job, f"out/{number:05x}", piece)
+                async for chunk in command.output(OUTPUT_BYTES, OUTPUT_IDLE_S, silence_s):
+                    await self._write(job, f"out/{number:05x}", chunk)
                     number += 1
                 return await command.status()
 

@@ -57,13 +57,13 @@ class ServerCore:
         return self.server.call(method, request)
 
     def try_rpc(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT | None:
-        """The answer, if it follows from our own state at once."""
+        """Returns the response if this server can give it without waiting."""
         if self._request_limits.enabled:  # a refusal has to come before the work
             return None
-        answer = self.server.try_call(method, request)
-        if answer is not None:  # else `rpc` follows, and counts the call
+        response = self.server.try_call(method, request)
+        if response is not None:  # else `rpc` follows, and counts the call
             self.limit.admit()
-        return answer
+        return response
 
     def counts_calls(self) -> bool:
         """Returns True if `limits.rpc_rate` or `limits.request_limits` is set."""

@@ -1,7 +1,7 @@
 """The composition root: turns a configuration into a running agent.
 
 Builds the core, the agent around it, and its interfaces; then runs until a signal or a leave.
-SIGHUP reloads, SIGINT and SIGTERM end (gracefully where so configured), a second one ends at once.
+SIGHUP reloads, SIGINT and SIGTERM end (gracefully where so configured), a second one ends immediately.
 """
 
 from __future__ import annotations
@@ -156,7 +156,7 @@ class _Process:
         self._fail(f"shutting down: {error}")
 
     async def _get_certificate(self, agent: Agent) -> bool:
-        """False if the process was told to end before there was one."""
+        """False if the process was asked to stop before there was one."""
         from proconsul.app import auto_encrypt
 
         self._automatic = auto_encrypt.create(self._config, agent, self._joining.resolver)

@@ -75,7 +75,7 @@ def create(config: AgentConfig, agent: Agent, resolver: Callable[[], Resolver]) 
 
 
 async def obtain(automatic: AutoEncrypt, ended: asyncio.Event, scope: TaskScope) -> bool:
-    """Get the first certificate. Returns False if the agent is told to end before there is one."""
+    """Get the first certificate. Returns False if the agent is asked to stop before there is one."""
     getting = scope.spawn("auto-encrypt", automatic.obtain())
     ending = scope.spawn("ended", ended.wait())
     await asyncio.wait((getting, ending), return_when=asyncio.FIRST_COMPLETED)

@@ -165,7 +165,7 @@ def _urls(addresses: Iterable[ListenAddress]) -> list[str]:
 def _join(pool: str, join: JoinSection) -> dict[str, Any]:
     return {
         f"StartJoinAddrs{pool}": list(join.start_join),
-        f"RetryJoin{pool}": _described(join.retry_join),
+        f"RetryJoin{pool}": _describe(join.retry_join),
         f"RetryJoinInterval{pool}": duration(join.retry_interval_s),
         f"RetryJoinMaxAttempts{pool}": join.retry_max,
         f"ReconnectTimeout{pool}": duration(join.reconnect_timeout_s),
@@ -241,14 +241,14 @@ def _servers(config: AgentConfig) -> dict[str, Any]:
         "ConnectMeshGatewayWANFederationEnabled": connect.enable_mesh_gateway_wan_federation,
         "ConnectCAProvider": connect.ca_provider,
         "ConnectCAConfig": without_secrets(connect.ca_config),
-        "PrimaryGateways": _described(config.primary_gateways),
+        "PrimaryGateways": _describe(config.primary_gateways),
         "ConfigEntryBootstrap": [
             {"Kind": entry.kind, "Name": entry.name} for entry in config.config_entries
         ],
     }
 
 
-def _described(entries: Iterable[str]) -> list[str]:
+def _describe(entries: Iterable[str]) -> list[str]:
     return [describe(entry) if "=" in entry else entry for entry in entries]
 
 

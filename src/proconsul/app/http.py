@@ -73,7 +73,7 @@ class HttpInterface:
         self._server.limits = _limits(config)
 
     async def aclose(self) -> None:
-        """Stop listening, and end what is under way."""
+        """Stop listening, and end what is in flight."""
         await self._server.aclose()
 
     async def _listen(

@@ -1,8 +1,8 @@
 """Decides when a starting agent opens its HTTP port.
 
-Programs take the first answer from that port as the sign that the agent is ready: a leader is known, and the
-catalog has the node with `serfHealth`. The agent waits for this only if it will happen without help.
-Otherwise operators need the port at once, to join the agent or to find out what is missing.
+Programs take the first response from that port as the sign that the agent is ready: a leader is known, and
+the catalog has the node with `serfHealth`. The agent waits for this only if it will happen without help.
+Otherwise operators need the port immediately, to join the agent or to find out what is missing.
 """
 
 from __future__ import annotations
@@ -86,14 +86,16 @@ async def _has_leader(agent: Agent) -> bool:
     deadline = asyncio.get_running_loop().time() + CONTACT_S_MAX
     for server in _other_servers(agent):
         with suppress(ProconsulError):
-            answer = await agent.core.pool.rpc(server.destination, "Status.Leader", body, deadline)
-            if decode(answer, str):
+            response = await agent.core.pool.rpc(
+                server.destination, "Status.Leader", body, deadline
+            )
+            if decode(response, str):
                 return True
     return False
 
 
 async def _until_alive_in_catalog(agent: Agent) -> None:
-    """Waits until `serfHealth` passes. Returns at once if ACLs hide the node from the agent's token."""
+    """Waits until `serfHealth` passes. Returns immediately if ACLs hide the node from the agent's token."""
     identity, index = agent.settings.identity, 0
     while True:
         request = NodeSpecificRequest(
@@ -103,13 +105,13 @@ async def _until_alive_in_catalog(agent: Agent) -> None:
             min_query_index=index,
             max_query_time_ns=int(REGISTERED_S_MAX * 1e9),
         )
-        answer = await agent.core.call(methods.INTERNAL_NODE_INFO, request)
-        if not answer.dump:
+        response = await agent.core.call(methods.INTERNAL_NODE_INFO, request)
+        if not response.dump:
             return
-        checks = answer.dump[0].checks or ()
+        checks = response.dump[0].checks or ()
         if any(check.check_id == SERF_CHECK_ID and check.status == PASSING for check in checks):
             return
-        index = answer.index
+        index = response.index
 
 
 async def _until(condition: Callable[[], bool]) -> None:

@@ -35,7 +35,7 @@ OUTPUT_BYTES = 4 * 1024
 HTTP_TIMEOUT_S = 10.0
 COMMAND_S = 24 * 3600.0
 LIST_TYPES = frozenset({"keyprefix", "nodes", "service", "checks"})
-"""The watches whose answers are lists that may be long."""
+"""The watches whose responses are lists that may be long."""
 _HTTP_KEYS = frozenset({"path", "method", "timeout", "header", "tls_skip_verify"})
 
 
@@ -155,7 +155,7 @@ class Watches:
 
     async def _follow(self, plan: Plan, progress: WatchProgress) -> None:
         while True:
-            response = await self._ask(plan.watch, progress.query())
+            response = await self._fetch(plan.watch, progress.query())
             if response.status not in (200, 404):
                 log.log(
                     logging.ERROR if progress.failed() else logging.DEBUG,
@@ -172,15 +172,15 @@ class Watches:
             if (body := await _news(progress, response)) is not None:
                 await _tell(plan, body, _index(response))
 
-    async def _ask(self, watch: WatchPlan, query: dict[str, Any]) -> Response:
+    async def _fetch(self, watch: WatchPlan, query: dict[str, Any]) -> Response:
         if watch.datacenter:
             query["dc"] = watch.datacenter
         target = quote(watch.path, safe="/-_.~") + "?" + urlencode(query, doseq=True)
         request = Request("GET", target.encode(), ("127.0.0.1", 0))
         if watch.token:
             request.headers[b"x-consul-token"] = watch.token.encode()
-        answer = self._api(request)
-        return answer if isinstance(answer, Response) else await answer
+        document = self._api(request)
+        return document if isinstance(document, Response) else await document
 
 
 def _index(response: Response) -> int:
@@ -206,15 +206,15 @@ def _convert_long(watch: WatchPlan | None, chunks: Sequence[bytes]) -> tuple[byt
 async def _news(progress: WatchProgress, response: Response) -> bytes | None:
     """Returns the JSON for the handler, or None if nothing has changed."""
     watch, chunks, index = progress.watch, response.chunks, _index(response)
-    # Handlers get the answer about services as it is, unless `-dev` has indented it.
+    # Handlers get the response about services as it is, unless `-dev` has indented it.
     is_final = watch.type == "services" and chunks and not chunks[0].startswith(b"{\n")
     if is_final or (chunks and watch.type in LIST_TYPES):
         converted, digest = await compute(_convert_long, None if is_final else watch, chunks)
         return converted if progress.is_news(digest, index) else None
     body = b"".join(chunks) or response.body
-    answer = msgspec.json.decode(body or b"null") if response.status == 200 else None
-    is_news, told = progress.news(answer, index)
-    return to_json(told) + b"\n" if is_news else None
+    document = msgspec.json.decode(body or b"null") if response.status == 200 else None
+    is_news, payload = progress.news(document, index)
+    return to_json(payload) + b"\n" if is_news else None
 
 
 async def _tell(plan: Plan, body: bytes, index: int) -> None:
@@ -232,8 +232,8 @@ async def _tell(plan: Plan, body: bytes, index: int) -> None:
         return
     kept, size = b"", 0
     async with command:
-        async for piece in command.output(OUTPUT_BYTES, COMMAND_S, COMMAND_S):
-            kept, size = (kept + piece)[-OUTPUT_BYTES:], size + len(piece)
+        async for chunk in command.output(OUTPUT_BYTES, COMMAND_S, COMMAND_S):
+            kept, size = (kept + chunk)[-OUTPUT_BYTES:], size + len(chunk)
         status = await command.status()
     if status:
         log.error(
@@ -253,7 +253,7 @@ async def _tell_url(handler: HttpHandler, body: bytes, index: int) -> None:
         **handler.header,
     }
     try:
-        answer = await http_probe(
+        document = await http_probe(
             handler.path,
             method=handler.method,
             headers=headers,
@@ -269,10 +269,10 @@ async def _tell_url(handler: HttpHandler, body: bytes, index: int) -> None:
             redact_credentials(str(error)),
         )
         return
-    if not 200 <= answer.status <= 299:
+    if not 200 <= document.status <= 299:
         log.error(
             "http watch handler failed with output: watch=%s status=%d output=%s",
             redact_credentials(handler.path),
-            answer.status,
-            bytes(answer.body).decode("utf-8", "replace"),
+            document.status,
+            bytes(document.body).decode("utf-8", "replace"),
         )

@@ -87,8 +87,8 @@ def _services(parsed: Parsed) -> int:
     services: dict[str, list[str]] = {}
     try:
         if node:
-            answer = client.get(f"/v1/catalog/node/{node}", query)
-            for service in ((answer or {}).get("Services") or {}).values():
+            response = client.get(f"/v1/catalog/node/{node}", query)
+            for service in ((response or {}).get("Services") or {}).values():
                 services.setdefault(service["Service"], []).extend(service["Tags"] or ())
         else:
             services = client.get("/v1/catalog/services", query) or {}

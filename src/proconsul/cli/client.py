@@ -154,7 +154,7 @@ class Client:
         return self.put(path, json.dumps(value).encode(), query)
 
     def get_indexed(self, path: str, query: Query | None = None) -> tuple[Any, int]:
-        """Returns the decoded JSON of a GET, or None for 404, and the answer's index."""
+        """Returns the decoded JSON of a GET, or None for 404, and the response's index."""
         data = io.BytesIO()
         try:
             headers = self._transfer("GET", path, self._read_query(query), None, data)
@@ -165,7 +165,7 @@ class Client:
         return json.loads(data.getvalue() or b"null"), int(headers.get("x-consul-index", 0))
 
     def lines(self, path: str, query: Query | None = None) -> Iterator[str]:
-        """Yields the lines of a GET as they arrive, until the agent ends the answer."""
+        """Yields the lines of a GET as they arrive, until the agent ends the response."""
         target = self._target(path, self._read_query(query))
         try:
             with closing(self._connection()) as connection:
@@ -194,7 +194,7 @@ class Client:
             raise CommandError(f"Error querying Consul agent: {error}") from None
 
     def download(self, path: str, out: IO[bytes], query: Query | None = None) -> Mapping[str, str]:
-        """Writes the answer of a GET to a file. Returns the headers by lower-case name."""
+        """Writes the response of a GET to a file. Returns the headers by lower-case name."""
         return self._transfer("GET", path, self._read_query(query), None, out)
 
     def upload(self, path: str, body: IO[bytes]) -> None:
@@ -272,14 +272,14 @@ class Client:
         body: bytes | IO[bytes] | None,
         out: IO[bytes] | None,
     ) -> dict[str, str]:
-        """Sends a request and writes the answer's body to `out`. Returns the headers."""
+        """Sends a request and writes the response's body to `out`. Returns the headers."""
         target = self._target(path, query)
         headers = self._headers()
         if body is not None and not isinstance(body, bytes):
             headers["Content-Length"] = str(os.fstat(body.fileno()).st_size)
         try:
             with closing(self._connection()) as connection:
-                # An agent may refuse a body before it is complete. The reason is in the answer.
+                # An agent may refuse a body before it is complete. The reason is in the response.
                 with suppress(BrokenPipeError, ConnectionResetError):
                     connection.request(method, target, body=body, headers=headers)
                 response = _checked(connection.getresponse())

@@ -54,7 +54,7 @@ class Command(NamedTuple):
         return "\n\n".join(parts)
 
     def with_usage(self, error: Exception) -> str:
-        """Returns the answer to a wrong command line: the line with the usage, then the error."""
+        """Returns the message for a wrong command line: the line with the usage, then the error."""
         usage = [line for line in self.usage.splitlines() if line.startswith("Usage: ")]
         return "\n".join([*usage, str(error)])
 
@@ -90,7 +90,7 @@ CLIENT_FLAGS: tuple[Flag, ...] = (
 
 SERVER_FLAGS: tuple[Flag, ...] = (
     string_flag("datacenter", "Datacenter of the request. Default: the agent's own."),
-    bool_flag("stale", "Let any server answer, not only the leader. The answer may be older."),
+    bool_flag("stale", "Let any server answer, not only the leader. The result may be stale."),
 )
 """The flags that select which servers answer the agent."""
 

@@ -30,23 +30,23 @@ def _write(parsed: Parsed) -> int:
         raise CommandError(
             "Must provide exactly one positional argument to specify the config entry to write"
         )
-    entry = _decoded(load_file(parsed.args[0]))
+    entry = _decode(load_file(parsed.args[0]))
     from proconsul.domain.golang.json import to_json
     from proconsul.domain.json_view import json_view
 
     named = f"{entry.kind}/{entry.name}"
     query = {"cas": str(parsed["modify-index"])} if parsed["cas"] else {}
     try:
-        answer = connect(parsed).put("/v1/config", to_json(json_view(entry)), query)
+        response = connect(parsed).put("/v1/config", to_json(json_view(entry)), query)
     except CommandError as error:
         raise CommandError(f"Error writing config entry {named}: {error}") from None
-    if b"true" not in answer:
+    if b"true" not in response:
         raise CommandError(f"Config entry not updated: {named}")
     out(f"Config entry written: {named}")
     return 0
 
 
-def _decoded(text: str) -> ConfigEntry:
+def _decode(text: str) -> ConfigEntry:
     """Decodes HCL or JSON, which Consul treats as a dialect of HCL."""
     from proconsul.config.errors import SettingError
     from proconsul.config.sources import parse_object
@@ -77,8 +77,8 @@ def _read(parsed: Parsed) -> int:
     kind, name = _named(parsed)
     try:
         _empty(kind)
-        answer = connect(parsed).get(f"/v1/config/{kind}/{name}")
-        text = _shown(answer)
+        response = connect(parsed).get(f"/v1/config/{kind}/{name}")
+        text = _shown(response)
     except CommandError as error:
         raise CommandError(f"Error reading config entry {kind}/{name}: {error}") from None
     out(text)
@@ -95,7 +95,7 @@ def _empty(kind: str) -> ConfigEntry:
         raise CommandError(str(error)) from None
 
 
-def _shown(answer: dict[str, Any]) -> str:
+def _shown(response: dict[str, Any]) -> str:
     """Returns an entry as Consul's client writes it.
 
     It omits fields that it does not know, and some that are empty.
@@ -107,14 +107,14 @@ def _shown(answer: dict[str, Any]) -> str:
     from proconsul.domain.json_view import json_view
 
     try:
-        entry, _ = weak_decode(answer, type(_empty(answer.get("Kind", ""))))
+        entry, _ = weak_decode(response, type(_empty(response.get("Kind", ""))))
     except WeakDecodeError as error:
         raise CommandError(str(error)) from None
     shown = json_view(entry)
     for key in _OMITTED & shown.keys():
         if not shown[key]:
             del shown[key]
-    shown |= {key: answer[key] for key in ("CreateIndex", "ModifyIndex") if key in answer}
+    shown |= {key: response[key] for key in ("CreateIndex", "ModifyIndex") if key in response}
     return msgspec.json.format(to_json(shown), indent=4).decode()
 
 

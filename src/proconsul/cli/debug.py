@@ -27,7 +27,7 @@ INTERVAL_S, DURATION_S = 30.0, 120.0
 INTERVAL_S_MIN, DURATION_S_MIN = 5.0, 10.0
 GRACE_S = 2.0
 """Time after the last interval, so that it is captured completely."""
-ANSWER_S = 10.0
+RESPONSE_S = 10.0
 TARGETS = ("metrics", "logs", "pprof", "host", "agent", "cluster")
 ARCHIVE = ".tar.gz"
 
@@ -123,8 +123,8 @@ class _Capture:
         ):
             if target in self._targets:
                 try:
-                    answer = self._client.get(path, query)
-                    self._save(self._directory / f"{target}.json", answer)
+                    response = self._client.get(path, query)
+                    self._save(self._directory / f"{target}.json", response)
                 except (CommandError, OSError) as error:
                     err(f"Static capture failed: {error}")
 
@@ -168,7 +168,7 @@ class _Capture:
             thread.start()
         time.sleep(min(self._interval_s, left_s))
         for thread in threads:
-            thread.join(ANSWER_S)
+            thread.join(RESPONSE_S)
         return bool(self._interval_s < left_s)
 
     @staticmethod

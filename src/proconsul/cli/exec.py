@@ -86,12 +86,12 @@ class _Job:
     def _upload(self) -> None:
         key = f"{self._directory}/job"
         try:
-            answer = self._client.put(
+            response = self._client.put(
                 f"/v1/kv/{key}", json.dumps(self._spec).encode(), {"acquire": self._session}
             )
         except CommandError as error:
             raise CommandError(f"Failed to create job file: {error}") from None
-        if b"true" not in answer:
+        if b"true" not in response:
             raise CommandError(f"Failed to create job file: failed to acquire key {key}")
 
     def _fire(self, filters: dict[str, str]) -> str:

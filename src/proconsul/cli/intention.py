@@ -30,7 +30,7 @@ def _part(row: dict[str, Any], side: str) -> str:
     return f"{namespace}/{name}" if namespace not in ("", "default") else name
 
 
-def _described(row: dict[str, Any]) -> str:
+def _describe(row: dict[str, Any]) -> str:
     return f"{_part(row, 'Source')} => {_part(row, 'Destination')} ({_action(row)})"
 
 
@@ -95,9 +95,9 @@ def _create(parsed: Parsed) -> int:
             client.post(_PATH, json.dumps(row).encode())
         except CommandError as error:
             raise CommandError(
-                f"Error creating intention {json.dumps(_described(row))}: {error}"
+                f"Error creating intention {json.dumps(_describe(row))}: {error}"
             ) from None
-        out(f"Created: {_described(row)}")
+        out(f"Created: {_describe(row)}")
     return 0
 
 
@@ -219,7 +219,7 @@ def _match(parsed: Parsed) -> int:
     except CommandError as error:
         raise CommandError(f"Error matching the connection: {error}") from None
     for row in matches.get(name) or ():
-        out(_described(row))
+        out(_describe(row))
     return 0
 
 

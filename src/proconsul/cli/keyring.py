@@ -80,7 +80,7 @@ KEYRING = Command(
     usage="""
 Usage: proconsul keyring [options]
 
-  Shows and changes the keys that encrypt gossip, in all datacenters at once. The
+  Shows and changes the keys that encrypt gossip, in all datacenters together. The
   agent must be a server. The exit status is 1 if a member did not answer or failed:
   repeat that step before the next one.
 
@@ -104,7 +104,7 @@ Usage: proconsul keyring [options]
         bool_flag("list-primary", "List the keys in use and how many members use them."),
         Flag(
             "relay-factor",
-            "Send each answer through this many other members, too (at most 5).",
+            "Send each response through this many other members, too (at most 5).",
             parse_int,
             0,
             value_name="int",

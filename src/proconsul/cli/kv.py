@@ -122,11 +122,11 @@ def _put(parsed: Parsed) -> int:
         query["release"] = parsed["session"]
         done, refused = f"Lock released on: {key}", "Error! Did not release lock"
     try:
-        answer = client.put(f"/v1/kv/{key}", data, query)
+        response = client.put(f"/v1/kv/{key}", data, query)
     except CommandError as error:
         what = f"Did not write to {key}" if parsed["cas"] else "Failed writing data"
         raise CommandError(f"Error! {what}: {error}") from None
-    if refused and b"true" not in answer:
+    if refused and b"true" not in response:
         raise CommandError(refused)
     out(f"Success! {done}")
     return 0
@@ -153,10 +153,10 @@ def _delete(parsed: Parsed) -> int:
         query["cas"] = str(index)
         failed = f"Error! Did not delete key {key}"
     try:
-        answer = connect(parsed).delete(f"/v1/kv/{key}", query)
+        response = connect(parsed).delete(f"/v1/kv/{key}", query)
     except CommandError as error:
         raise CommandError(f"{failed}: {error}") from None
-    if cas and b"true" not in answer:
+    if cas and b"true" not in response:
         raise CommandError(f"{failed}: CAS failed")
     out(f"Success! {done}")
     return 0

@@ -137,9 +137,9 @@ def _run(parsed: Parsed) -> int:
     what = " ".join(parsed.args[1:])
     name = parsed["name"] or f"Consul lock for '{what}' at '{prefix}'"
     client = connect(parsed)
-    patience = StartupRetry(parsed["wait"])
-    patience.call(client.node_name)
-    patience.until(lambda: client.get("/v1/status/leader"), "the servers to elect a leader")
+    retry = StartupRetry(parsed["wait"])
+    retry.call(client.node_name)
+    retry.until(lambda: client.get("/v1/status/leader"), "the servers to elect a leader")
     runner = _Runner(parsed)
     settings = (client, prefix, name, parsed["timeout"], parsed["monitor-retry"])
     lock: Lockable

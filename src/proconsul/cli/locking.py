@@ -150,7 +150,7 @@ class _Held:
                     break
                 retries = self._retries
             except ApiError as error:
-                # Status 0 means that there was no answer at all, which may be temporary, too.
+                # Status 0 means that there was no response at all, which may be temporary, too.
                 if retries <= 0 or error.status not in (0, 500):
                     break
                 time.sleep(MONITOR_RETRY_S)
@@ -296,10 +296,10 @@ class Semaphore(_Held):
     def _write(self, state: dict[str, Any], index: int) -> bool:
         query = {"flags": str(SEMAPHORE_FLAG), "cas": str(index)}
         try:
-            answer = self._client.put(f"/v1/kv/{self._key}", json.dumps(state).encode(), query)
+            response = self._client.put(f"/v1/kv/{self._key}", json.dumps(state).encode(), query)
         except CommandError as error:
             raise CommandError(f"failed to update lock: {error}") from None
-        return b"true" in answer
+        return b"true" in response
 
     def release(self) -> None:
         """Releases our place and ends the session."""

@@ -89,7 +89,7 @@ Usage: proconsul force-leave [options] name
 
       $ proconsul force-leave n3
 
-  To remove it from the list of members at once:
+  To remove it from the list of members immediately:
 
       $ proconsul force-leave -prune n3
 

@@ -110,10 +110,10 @@ def _set_config(parsed: Parsed) -> int:
     config.update({_SETTINGS[f]: v for f, v in parsed.given.items() if f in _SETTINGS})
     try:
         cas = {"cas": str(config["ModifyIndex"])}
-        answer = client.put(_AUTOPILOT, json.dumps(config).encode(), cas)
+        response = client.put(_AUTOPILOT, json.dumps(config).encode(), cas)
     except CommandError as error:
         raise CommandError(f"Error setting Autopilot configuration: {error}") from None
-    if b"true" in answer:
+    if b"true" in response:
         out("Configuration updated!")
         return 0
     out("Configuration could not be atomically updated, please try again")

@@ -33,7 +33,7 @@ def proxy_flags() -> tuple[Flag, Flag]:
     )
 
 
-def sidecar_id(agent: Client, patience: StartupRetry, service_id: str) -> str:
+def sidecar_id(agent: Client, retry: StartupRetry, service_id: str) -> str:
     """Returns the ID of the only proxy of a service instance. Raises `CommandError`."""
 
     def sidecars() -> list[str]:
@@ -43,7 +43,7 @@ def sidecar_id(agent: Client, patience: StartupRetry, service_id: str) -> str:
             if proxy["Proxy"].get("DestinationServiceID", "").lower() == service_id.lower()
         )
 
-    found = patience.until(sidecars, f"a sidecar for {service_id} that the token may read")
+    found = retry.until(sidecars, f"a sidecar for {service_id} that the token may read")
     if not found:
         raise CommandError(
             f"No sidecar proxy registered for {service_id}: add connect.sidecar_service to its"
@@ -57,9 +57,9 @@ def sidecar_id(agent: Client, patience: StartupRetry, service_id: str) -> str:
     return found[0]
 
 
-def only_gateway(agent: Client, patience: StartupRetry, kind: str) -> dict[str, Any]:
+def only_gateway(agent: Client, retry: StartupRetry, kind: str) -> dict[str, Any]:
     """Returns the only gateway of this kind on the agent. Raises `CommandError`."""
-    found = patience.until(lambda: _of_kind(agent, kind), f"a {kind} service on this agent")
+    found = retry.until(lambda: _of_kind(agent, kind), f"a {kind} service on this agent")
     if len(found) != 1:
         raise CommandError(
             f"{len(found)} {kind} services are registered with this agent: name one by"
@@ -68,16 +68,16 @@ def only_gateway(agent: Client, patience: StartupRetry, kind: str) -> dict[str, 
     return found[0]
 
 
-def registration(agent: Client, patience: StartupRetry, proxy_id: str) -> dict[str, Any]:
+def registration(agent: Client, retry: StartupRetry, proxy_id: str) -> dict[str, Any]:
     """Returns a proxy or gateway with what config entries add to it. Raises `CommandError`."""
     path = f"/v1/agent/service/{proxy_id}"
     service: dict[str, Any] | None = None
     while service is None:
         try:
-            service = patience.call(lambda: agent.get(path)) or {}
+            service = retry.call(lambda: agent.get(path)) or {}
         except ApiError as error:
             missing = f"{proxy_id} to be registered with this agent"
-            if error.status != 404 or not patience.wait_for(missing):
+            if error.status != 404 or not retry.wait_for(missing):
                 raise
     if not service.get("Kind"):
         raise CommandError(

@@ -1,7 +1,7 @@
 """Lets a command wait at its start until the agent, a leader and the command's token are available.
 
 This is for commands that run as services and start together with their agent. A new secondary datacenter
-refuses tokens until it has copied them from the primary. Commands that people type fail at once instead.
+refuses tokens until it has copied them from the primary. Commands that people type fail immediately instead.
 """
 
 from __future__ import annotations
@@ -37,8 +37,8 @@ _PERMISSION = (
 
 WAIT_FLAG = Flag(
     "wait",
-    "How long to wait at the start for an agent, a leader or a token that is missing. 0 fails at"
-    " once.",
+    "How long to wait at the start for an agent, a leader or a token that is missing. 0 fails"
+    " immediately.",
     parse_duration,
     WAIT_S,
     value_name="duration",
@@ -54,7 +54,7 @@ class StartupRetry:
         A new secondary that has not reached the primary yet refuses every token that it cannot look up.
         """
         self._until = time.monotonic() + limit_s
-        self._told = ""
+        self._reported = ""
         self._permissions_may_come = permissions_may_come
 
     def call(self, request: Callable[[], T]) -> T:
@@ -83,8 +83,8 @@ class StartupRetry:
         """Pauses once, and prints the reason if it is a new one. Returns False if the time is up."""
         if time.monotonic() >= self._until:
             return False
-        if missing != self._told:
-            self._told = missing
+        if missing != self._reported:
+            self._reported = missing
             err(f"==> Waiting for {missing}{f' ({reason})' if reason else ''}")
         time.sleep(PAUSE_S)
         return True

@@ -54,20 +54,20 @@ def _run(parsed: Parsed) -> int:
         raise UsageError("Watch type must be specified")
     watch = _watch(parsed)
     client = connect(parsed)
-    patience = StartupRetry(parsed["wait"])
-    patience.call(client.node_name)
+    startup = StartupRetry(parsed["wait"])
+    startup.call(client.node_name)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     progress = WatchProgress(watch)
     try:
         while True:
             try:
-                answer, index = client.get_indexed(watch.path, progress.query())
+                response, index = client.get_indexed(watch.path, progress.query())
             except CommandError as error:
                 if progress.failed():
                     _report(watch, error)
                 time.sleep(QUERY_RETRY_S)
                 continue
-            is_news, state = progress.news(answer, index)
+            is_news, state = progress.news(response, index)
             if not is_news:
                 continue
             if not parsed.args:

@@ -39,6 +39,7 @@ from msgspec import Struct
 
 from proconsul.domain.catalog import CheckServiceNode
 from proconsul.domain.federation import FederationState
+from proconsul.federation.dialer import TlsConnect
 from proconsul.federation.locator import (
     Gateway,
     GatewayLocator,
@@ -55,7 +56,7 @@ from proconsul.federation.status_causes import (
     is_silent,
 )
 from proconsul.federation.status_diagnosis import Diagnosis
-from proconsul.federation.status_probe import FederationProber, ProbeOutcome, TlsConnect
+from proconsul.federation.status_probe import FederationProber, ProbeOutcome
 from proconsul.federation.status_rows import replication_json, state_json, unusable_json
 from proconsul.rpc.dialer import Destination, Dialer
 from proconsul.runtime.scope import TaskScope

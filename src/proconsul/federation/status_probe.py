@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, cast
 from msgspec import Struct
 
 from proconsul.domain.server_names import server_name
+from proconsul.federation.dialer import TlsConnect
 from proconsul.federation.locator import Gateway
 from proconsul.federation.status_causes import Failure, failure_of
 from proconsul.net.stream import PeerInfo, PushStream
@@ -29,9 +30,6 @@ PROBES_MAX = 32
 """How many probes run at the same time, so that a report does not open too many connections."""
 
 _EMPTY_MAP = b"\x80"
-
-TlsConnect = Callable[[tuple[str, int], str, str, float], "Awaitable[Stream]"]
-"""(gateway address, server name, ALPN name, deadline) -> verified stream, as in `federation.dialer`."""
 
 
 class ProbeOutcome(Struct, frozen=True):

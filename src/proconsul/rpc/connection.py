@@ -12,7 +12,7 @@ from proconsul.domain.decoding import BATCH_BYTES
 from proconsul.net.buffer import StreamError, join_chunks
 from proconsul.net.stream import PushStream
 from proconsul.rpc.errors import TransportError
-from proconsul.rpc.expansion import charge_answer
+from proconsul.rpc.expansion import charge_response
 from proconsul.rpc.yamux.session import YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream, write_message
 from proconsul.runtime.time_limit import TimeLimit
@@ -20,7 +20,7 @@ from proconsul.util.errors import RemoteError, WireError
 from proconsul.wire.netrpc import PART_BYTES, encode_request, response_decoder
 
 RESPONSE_BYTES_MAX = 256 * 1024 * 1024
-"""An answer may contain a whole catalog."""
+"""A response may contain a whole catalog."""
 PROBE_TIMEOUT_S = 3.0
 """After a call timed out, the server must answer a ping within this time."""
 
@@ -38,10 +38,10 @@ class RpcClientStream(Generic[S]):
         """The pool uses it for all calls on this stream."""
 
     async def call(self, method: str, body: bytes) -> bytes:
-        """Returns the body of the answer.
+        """Returns the body of the response.
 
-        Raises `RemoteError`, `TransportError`, or `BusyError` if there is no memory for a long answer. Do not
-        use the stream again after an error or a cancellation: Consul's server closes it after errors of
+        Raises `RemoteError`, `TransportError`, or `BusyError` if there is no memory for a long response. Do
+        not use the stream again after an error or a cancellation: Consul's server closes it after errors of
         net/rpc, and Consul's client after every error.
         """
         self._seq += 1
@@ -64,7 +64,7 @@ class RpcClientStream(Generic[S]):
                 if not data:
                     raise StreamError("EOF")
                 if (uncounted := uncounted + len(data)) > BATCH_BYTES:
-                    charge_answer(method, uncounted)
+                    charge_response(method, uncounted)
                     uncounted = 0
                 decoder.feed(data)
         except (StreamError, WireError) as error:
@@ -105,7 +105,7 @@ class PooledConnection:
         return self.session.closed or (self.calls == 0 and not self.session.core.pinging)
 
     async def call(self, method: str, body: bytes, deadline: float) -> bytes:
-        """Makes one call on an idle or new stream. Returns the body of the answer.
+        """Makes one call on an idle or new stream. Returns the body of the response.
 
         Raises `RemoteError`, `TransportError`, or `TimeoutError` at `deadline` (event loop's clock).
         """
@@ -115,9 +115,9 @@ class PooledConnection:
         try:
             client = self._take_idle() or await self._open(deadline)
             with client.limit.until(deadline):
-                answer = await client.call(method, body)
+                response = await client.call(method, body)
                 healthy = True
-                return answer
+                return response
         except TimeoutError:
             # A slow call, or a broken route? Packets may be dropped silently, so check the connection.
             if not self.session.closed:
@@ -153,11 +153,11 @@ class PooledConnection:
             ) from error
 
     def _give_back(self, client: RpcClientStream[YamuxStream], *, healthy: bool) -> None:
-        room = len(self._idle) < self._idle_streams_max
-        if healthy and room and not client.stream.broken:
+        has_capacity = len(self._idle) < self._idle_streams_max
+        if healthy and has_capacity and not client.stream.broken:
             self._idle.append(client)
         else:
             client.limit.close()
-            # Closed in the normal way even if nobody waits for the answer any more, because Consul's
+            # Closed in the normal way even if nobody waits for the response any more, because Consul's
             # servers log a reset stream as an error
             client.stream.close_nowait()

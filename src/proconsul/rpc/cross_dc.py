@@ -33,7 +33,7 @@ CROSS_DC_SERVERS_MAX = 3
 
 
 def deadline_of(request: Any, now: float) -> float:
-    """Returns when a forwarded call that begins at `now` must have its answer, on the same clock."""
+    """Returns when a forwarded call that begins at `now` must have its response, on the same clock."""
     if getattr(request, "min_query_index", 0):
         wait = request.max_query_time_ns / 1e9 or 300.0
         return now + min(wait, 600.0) * (1 + 1 / 16) + CALL_S
@@ -56,7 +56,7 @@ class Peers(Protocol):
         ...
 
     async def send(self, to: Destination, method: str, body: bytes, deadline: float) -> bytes:
-        """Sends one RPC through the connection pool. Returns the body of the answer."""
+        """Sends one RPC through the connection pool. Returns the body of the response."""
         ...
 
 
@@ -68,7 +68,7 @@ class CrossDatacenter:
         self._failures = LogDeduplicator()
 
     async def send(self, method: Method, datacenter: str, request: Any, body: bytes) -> bytes:
-        """Sends `body`, which is the encoded `request`. Returns the body of the answer.
+        """Sends `body`, which is the encoded `request`. Returns the body of the response.
 
         Raises `ProconsulError`: the remote server's error, or that of the last server that was tried.
         """
@@ -82,11 +82,11 @@ class CrossDatacenter:
         blocks = bool(getattr(request, "min_query_index", 0))
         # If we give up on a write, nobody knows whether it happened. A client's blocking query may outlast
         # a short outage. Our own replication loops ask again as soon as the datacenter answers.
-        impatient = method.is_read and not (blocks and client.get())
+        fails_fast = method.is_read and not (blocks and client.get())
         failure: ProconsulError = errors.DatacenterNotAvailableError()
         for to in servers[:CROSS_DC_SERVERS_MAX]:
             try:
-                async with outages.impatient(to, blocks=blocks) if impatient else nullcontext():
+                async with outages.fail_fast(to, blocks=blocks) if fails_fast else nullcontext():
                     return await self._peers.send(to, method.name, body, deadline)
             except (ProconsulError, TimeoutError) as error:
                 if isinstance(error, RemoteError) and str(error) == errors.DEPOSED:
@@ -99,7 +99,7 @@ class CrossDatacenter:
                 if loop.time() - started >= SLOW_S:
                     outages.suspect(datacenter, error)
                 self._log_failure(to, datacenter, method, failure)
-                is_skipped = impatient and outages.error(datacenter) is not None
+                is_skipped = fails_fast and outages.error(datacenter) is not None
                 if is_skipped or not may_repeat(method, error):
                     break
         raise failure

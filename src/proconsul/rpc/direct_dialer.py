@@ -45,7 +45,7 @@ class DirectDialer:
         except ConnectError as error:
             raise HopError(DialStage.DIAL, to.datacenter, str(error)) from error
         try:
-            stream = await self._secured(stream, to, deadline)
+            stream = await self._start_tls(stream, to, deadline)
             await stream.write(bytes((purpose.type_byte,)))
         except TlsError as error:
             raise HopError(DialStage.TLS, to.datacenter, f"{_name(to)}: {error}") from error
@@ -60,7 +60,7 @@ class DirectDialer:
             raise
         return stream
 
-    async def _secured(self, stream: PushStream, to: Destination, deadline: float) -> PushStream:
+    async def _start_tls(self, stream: PushStream, to: Destination, deadline: float) -> PushStream:
         tls = self._tls
         if tls is None or not tls.config.use_tls:
             return stream

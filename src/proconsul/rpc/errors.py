@@ -1,4 +1,4 @@
-"""Errors of calls to other servers that got no answer. An error in an answer is a `RemoteError`."""
+"""Errors of calls to other servers that got no response. An error in a response is a `RemoteError`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from proconsul.util.errors import ProconsulError
 
 
 class TransportError(ProconsulError):
-    """The connection failed before an answer came. `safe_to_retry`: the call was certainly not executed."""
+    """The connection failed before a response came. `safe_to_retry`: the call was certainly not executed."""
 
     def __init__(self, message: str, *, safe_to_retry: bool) -> None:
         super().__init__(message)
@@ -14,7 +14,7 @@ class TransportError(ProconsulError):
 
 
 class DeadlineError(TransportError):
-    """No answer came before the deadline. The call may have been executed."""
+    """No response came before the deadline. The call may have been executed."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message, safe_to_retry=False)

@@ -44,8 +44,8 @@ INLINE_BYTES_MAX, INLINE_VALUES_MAX = 16 * 1024, 4096
 """Requests with more bytes are prescanned on a thread, and those with more values are decoded there."""
 INLINE_RESPONSE_BYTES_MAX = 256 * 1024
 """Larger responses are decoded on a thread."""
-ANSWER_EXPANSION = 3
-"""About how many bytes of objects one byte of an answer becomes."""
+RESPONSE_EXPANSION = 3
+"""About how many bytes of objects one byte of a response becomes."""
 UNIDENTIFIED_BYTES_MAX = 256 << 20
 """The limit for requests above `UNPRIVILEGED_BYTES_MAX` whose token has not been checked yet."""
 WAITING_BYTES_MAX = 128 << 20
@@ -80,10 +80,10 @@ class Admission:
         )
         self._unidentified = ByteBudget[Hashable](UNIDENTIFIED_BYTES_MAX)
 
-    async def answered(
-        self, method: Method, body: bytes, host: str, answer: Callable[[Any, bytes], Awaitable[T]]
+    async def admit(
+        self, method: Method, body: bytes, host: str, respond: Callable[[Any, bytes], Awaitable[T]]
     ) -> T:
-        """Returns `answer(request, body)`, and counts the request's memory until then.
+        """Returns `respond(request, body)`, and counts the request's memory until then.
 
         Sets the current `client`. Raises `BusyError`, `DomainError` if the token may not send a request of
         this size, and `WireError` if the request is malformed or would be unreadable in the log.
@@ -96,11 +96,11 @@ class Admission:
                 request = await self._decode_large(method, body, host, account)
             self._identify(host, getattr(request, "token", ""))
             if not account.size or not getattr(request, "min_query_index", 0):
-                return await answer(request, body)
+                return await respond(request, body)
             with _limited_wait(self._waiting, host, request, account.size) as limited:
                 if limited is not request:
                     body = encode(limited)
-                return await answer(limited, body)
+                return await respond(limited, body)
 
     def _identify(self, host: str, token: str) -> None:
         """Sets the current `client`. Unknown tokens count as none, or each would get a share of its own."""
@@ -149,7 +149,8 @@ def _decode_request(method: Method, body: bytes) -> Any:
 def _limited_wait(
     waiting: ByteBudget[Hashable], host: str, request: Any, size: int
 ) -> Iterator[Any]:
-    """Yields a blocking query that holds `size` bytes, with a short wait if `waiting` has no room for it."""
+    """Yields a blocking query that holds `size` bytes, with a short wait if `waiting` has no capacity for
+    it."""
     short_ns = SHORT_WAIT_NS * min(size, SHORT_WAIT_BYTES) // size
     if 0 < request.max_query_time_ns <= short_ns:
         yield request
@@ -162,20 +163,20 @@ def _limited_wait(
             waiting.add(host, -size)
 
 
-def charge_answer(method: str, size: int) -> None:
-    """Counts bytes of the long answer to a read for the current request. Raises `BusyError`."""
+def charge_response(method: str, size: int) -> None:
+    """Counts bytes of the long response to a read for the current request. Raises `BusyError`."""
     if method in METHODS and METHODS[method].is_read:
         charge(size)
 
 
-async def decoded_answer(method: Method[Any, ResponseT], answer: bytes) -> ResponseT:
-    """Decodes the answer of another server. Raises `WireError`, and `BusyError` if it is that of a read.
+async def decode_response(method: Method[Any, ResponseT], response: bytes) -> ResponseT:
+    """Decodes the response of another server. Raises `WireError`, and `BusyError` if it is that of a read.
 
-    The answer to a write is never refused, because the write has happened.
+    The response to a write is never refused, because the write has happened.
     """
     type_ = cast("type[ResponseT]", method.response)
-    is_short = len(answer) <= INLINE_RESPONSE_BYTES_MAX
-    decoded = decode(answer, type_) if is_short else await compute(decode_large, answer, type_)
-    if method.is_read and len(answer) > BATCH_BYTES:
-        charge(ANSWER_EXPANSION * len(answer))
+    is_short = len(response) <= INLINE_RESPONSE_BYTES_MAX
+    decoded = decode(response, type_) if is_short else await compute(decode_large, response, type_)
+    if method.is_read and len(response) > BATCH_BYTES:
+        charge(RESPONSE_EXPANSION * len(response))
     return decoded

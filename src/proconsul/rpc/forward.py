@@ -29,7 +29,7 @@ from proconsul.rpc.cross_dc import CrossDatacenter, Peers, deadline_of
 from proconsul.rpc.dependencies import Dependencies, current
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.encoding import CACHE_S, encode_response
-from proconsul.rpc.expansion import Admission, decoded_answer
+from proconsul.rpc.expansion import Admission, decode_response
 from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.read_batching import ReadBatcher
@@ -53,7 +53,7 @@ SendBody: TypeAlias = Callable[[bytes], Awaitable[bytes]]
 
 HOLD_STEP_FRACTION = 16
 SUPERSEDED_S = 0.5
-"""How long to wait for answers of the old leader once another one is known."""
+"""How long to wait for responses of the old leader once another one is known."""
 DEPOSED_S = 3.0
 """For this long after it has learnt of its successor, a former leader returns writes to their senders."""
 FORWARDED_QUERIES_MAX = 16_384
@@ -139,14 +139,14 @@ class ForwardConfig(Struct, frozen=True):
 
     @property
     def queries_max(self) -> int:
-        """How many blocking queries of clients may be forwarded at once."""
+        """How many blocking queries of clients may be forwarded concurrently."""
         if self.conns_per_client <= 0:
             return sys.maxsize
         return FORWARDED_QUERIES_MAX * self.conns_per_client // defaults.RPC_CONNS_PER_CLIENT_MAX
 
 
 class _Encoded(Struct, frozen=True):
-    """The answer of another server, which is passed on unchanged."""
+    """The response of another server, which is passed on unchanged."""
 
     body: bytes
 
@@ -172,9 +172,11 @@ class Forwarder:
             ReadBatcher(),
             ByteBudget[Hashable](config.queries_max),
         )
-        self._admission = Admission(self._rights, server.resolve_token_later, acls=config.acls)
+        self._admission = Admission(
+            self._known_authorizer, server.resolve_token_later, acls=config.acls
+        )
         self._changed = asyncio.Event()
-        self._under_way: dict[Destination, set[TimeLimit]] = {}
+        self._in_flight: dict[Destination, set[TimeLimit]] = {}
         self._deposed_until = 0.0
         """Infinite from the time when this server leads until it knows a successor."""
 
@@ -186,11 +188,11 @@ class Forwarder:
         leader = self._server.leader()
         if leader is None:
             return
-        patience = asyncio.get_running_loop().time() + SUPERSEDED_S
-        for to, calls in self._under_way.items():
+        deadline = asyncio.get_running_loop().time() + SUPERSEDED_S
+        for to, calls in self._in_flight.items():
             if to.address != leader.address:
                 for call in calls:
-                    call.shorten(patience)
+                    call.shorten(deadline)
 
     def _note_leadership(self) -> None:
         if self._server.is_leader:
@@ -209,23 +211,23 @@ class Forwarder:
             raise errors.DeposedError
 
     async def dispatch(self, name: str, body: bytes, peer: PeerInfo) -> list[bytes]:
-        """Handles a call from the network. Returns the encoded answer in parts."""
+        """Handles a call from the network. Returns the encoded response in parts."""
         self._metrics.incr("consul.rpc.request", 1)
         endpoint = self._table.find(name)
         self._server.request_limits.admit(endpoint.method, peer.address)
-        answer = partial(self._encoded_answer, endpoint, peer)
-        return await self._admission.answered(endpoint.method, body, peer.address[0], answer)
+        respond = partial(self._respond, endpoint, peer)
+        return await self._admission.admit(endpoint.method, body, peer.address[0], respond)
 
-    async def _encoded_answer(
+    async def _respond(
         self, endpoint: Endpoint, peer: PeerInfo, request: Any, body: bytes
     ) -> list[bytes]:
-        if (prepared := self._prepared(endpoint, request)) is not request:
+        if (prepared := self._prepare(endpoint, request)) is not request:
             request, body = prepared, encode(prepared)
-        answer = await self._answer(endpoint, request, body, peer.address)
-        if isinstance(answer, _Encoded):
-            return [answer.body]
+        response = await self._route(endpoint, request, body, peer.address)
+        if isinstance(response, _Encoded):
+            return [response.body]
         try:
-            return await encode_response(self._encoder, answer)
+            return await encode_response(self._encoder, response)
         except BusyError as error:
             if endpoint.method.is_read:
                 raise
@@ -234,12 +236,12 @@ class Forwarder:
     def call(
         self, method: Method[RequestT, ResponseT], request: RequestT
     ) -> Coroutine[Any, Any, ResponseT]:
-        """Handles a call from this process. Returns the decoded answer. Raises `ProconsulError`."""
+        """Handles a call from this process. Returns the decoded response. Raises `ProconsulError`."""
         endpoint = self._table[method]
-        return self._answer(endpoint, self._prepared(endpoint, request), b"", None)
+        return self._route(endpoint, self._prepare(endpoint, request), b"", None)
 
     def try_call(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT | None:
-        """Returns the answer to a read if this server can give it at once; None if it has to wait.
+        """Returns the response to a read if this server can give it synchronously; None if it has to wait.
 
         The handler runs without suspending, so frequent reads need no task.
         """
@@ -250,33 +252,34 @@ class Forwarder:
             not method.is_read
             or bool(getattr(request, "min_query_index", 0))
             or bool(getattr(request, "require_consistent", False))
-            or not self._answers(method, request)
+            or not self._can_serve(method, request)
         ):
             return None
-        answer = run_synchronously(self._here(endpoint, request, None))
-        if answer is WOULD_WAIT:
+        response = run_synchronously(self._serve(endpoint, request, None))
+        if response is WOULD_WAIT:
             return None
         if (dependencies := current()) is not None and (
-            rights := self._rights(getattr(request, "token", ""))
+            authorizer := self._known_authorizer(getattr(request, "token", ""))
         ) is not None:
-            dependencies.called(method, request, rights)
-        return cast("ResponseT", answer)
+            dependencies.called(method, request, authorizer)
+        return cast("ResponseT", response)
 
     def still_holds(self, dependencies: Dependencies) -> bool:
-        """Returns True if `try_call` would give the same answer again, provided that its watch is current."""
+        """Returns True if `try_call` would give the same response again, provided that its watch is
+        current."""
         return (
-            self._answers(dependencies.method, dependencies.request)
-            and self._rights(dependencies.request.token) is dependencies.authorizer
+            self._can_serve(dependencies.method, dependencies.request)
+            and self._known_authorizer(dependencies.request.token) is dependencies.authorizer
         )
 
-    def _rights(self, token: str) -> Authorizer | None:
+    def _known_authorizer(self, token: str) -> Authorizer | None:
         """Returns what the token may do, or None if that is not known here and now."""
         try:
             return self._server.resolve_token(token)
         except ProconsulError:
             return None
 
-    def _answers(self, method: Method, request: Any) -> bool:
+    def _can_serve(self, method: Method, request: Any) -> bool:
         """Returns True if this server can answer the request itself, as things are now."""
         if method.route is Routing.HERE:
             return True
@@ -295,8 +298,8 @@ class Forwarder:
     ) -> ResponseT:
         """Sends the request to a server of `datacenter`, regardless of the method's route."""
         request = self._without_local_token(request)
-        answer = await self._cross_dc.send(method, datacenter, request, encode(request))
-        return await decoded_answer(method, answer)
+        response = await self._cross_dc.send(method, datacenter, request, encode(request))
+        return await decode_response(method, response)
 
     def _without_local_token(self, request: Any) -> Any:
         """Another datacenter would not know a local token. Without it, the anonymous policy applies."""
@@ -305,7 +308,7 @@ class Forwarder:
             return msgspec.structs.replace(request, token="")
         return request
 
-    def _prepared(self, endpoint: Endpoint, request: Any) -> Any:
+    def _prepare(self, endpoint: Endpoint, request: Any) -> Any:
         """Returns the request with the endpoint's changes; the same object if there are none."""
         if endpoint.prepare is not None:
             request = endpoint.prepare(request)
@@ -314,21 +317,21 @@ class Forwarder:
             return msgspec.structs.replace(request, datacenter=primary)
         return request
 
-    def _here(
+    def _serve(
         self, endpoint: Endpoint, request: Any, source: tuple[str, int] | None
     ) -> Coroutine[Any, Any, Any]:
-        """Answers on this server, with the rights of the request's token."""
+        """Answers on this server, with the permissions of the request's token."""
         if not endpoint.needs_token or (
             endpoint.resolves is not None and not endpoint.resolves(request)
         ):
-            return self._handled(endpoint, request, Call(NOBODY, source))
+            return self._handle(endpoint, request, Call(NOBODY, source))
         if not endpoint.method.is_read and (
-            authorizer := self._rights(getattr(request, "token", ""))
+            authorizer := self._known_authorizer(getattr(request, "token", ""))
         ):
-            return self._handled(endpoint, request, Call(authorizer, source))
-        return self._authorized(endpoint, request, source)
+            return self._handle(endpoint, request, Call(authorizer, source))
+        return self._authorize(endpoint, request, source)
 
-    async def _authorized(
+    async def _authorize(
         self, endpoint: Endpoint, request: Any, source: tuple[str, int] | None
     ) -> Any:
         """Resolves the token before the handler runs, and again after a blocking query."""
@@ -343,23 +346,23 @@ class Forwarder:
                 await self._raise_other_errors(endpoint, request, source)
             raise refusal
         if not getattr(request, "min_query_index", 0) or authorizer is EVERYTHING:
-            return await self._handled(endpoint, request, Call(authorizer, source))
-        answer = None
+            return await self._handle(endpoint, request, Call(authorizer, source))
+        response = None
         with self._token_watches.while_unchanged(token, authorizer):
-            answer = await self._handled(endpoint, request, Call(authorizer, source))
+            response = await self._handle(endpoint, request, Call(authorizer, source))
         # The query may have waited for minutes. The token may have been deleted or changed since.
         current = server.resolve_token(token) or await server.resolve_token_later(token)
-        if current is authorizer and answer is not None:
-            return answer
+        if current is authorizer and response is not None:
+            return response
         request = msgspec.structs.replace(request, min_query_index=0)
-        return await self._handled(endpoint, request, Call(current, source))
+        return await self._handle(endpoint, request, Call(current, source))
 
     async def _raise_other_errors(
         self, endpoint: Endpoint, request: Any, source: tuple[str, int] | None
     ) -> None:
         """Raises errors of the request that Consul reports before an unknown token.
 
-        The handler runs without any rights, so it changes nothing.
+        The handler runs without any permissions, so it changes nothing.
         """
         if getattr(request, "min_query_index", 0):
             request = msgspec.structs.replace(request, min_query_index=0)
@@ -368,7 +371,7 @@ class Forwarder:
         except errors.PermissionDeniedError:
             return
 
-    async def _handled(self, endpoint: Endpoint, request: Any, call: Call) -> Any:
+    async def _handle(self, endpoint: Endpoint, request: Any, call: Call) -> Any:
         timer = _TIMERS.get(endpoint.method)
         started = time.perf_counter()  # `timing.timed` would cost every write a generator
         limit_s = endpoint.cost.computing_s
@@ -381,14 +384,14 @@ class Forwarder:
             if timer is not None:
                 self._metrics.sample(timer, (time.perf_counter() - started) * 1000)
 
-    async def _answer(
+    async def _route(
         self,
         endpoint: Endpoint,
         request: Any,
         body: bytes,
         source: tuple[str, int] | None,
     ) -> Any:
-        """Returns the answer. For a call from the network, a forwarded answer stays `_Encoded`.
+        """Returns the response. For a call from the network, a forwarded response stays `_Encoded`.
 
         `body` is the encoded request, or empty if it has not been encoded yet.
         """
@@ -399,18 +402,18 @@ class Forwarder:
             if (stripped := self._without_local_token(request)) is not request:
                 request, body = stripped, b""
             there = partial(self._cross_dc.send, method, datacenter, request)
-            answer = await self._forwarded(method, request, body or encode(request), there, source)
-            return await self._for_caller(method, answer, source)
+            response = await self._forward(method, request, body or encode(request), there, source)
+            return await self._for_caller(method, response, source)
         loop, give_up = asyncio.get_running_loop(), 0.0
         while True:
             changed, began = self._changed, loop.time()
-            if source is not None and not method.is_read and not self._answers(method, request):
+            if source is not None and not method.is_read and not self._can_serve(method, request):
                 self._refuse_if_deposed(began)
             try:
-                if self._answers(method, request):
-                    return await self._here(endpoint, request, source)
+                if self._can_serve(method, request):
+                    return await self._serve(endpoint, request, source)
                 leader = partial(self._to_leader, loop, method, deadline_of(request, began))
-                answer = await self._forwarded(
+                response = await self._forward(
                     method, request, body or encode(request), leader, source
                 )
             except (ProconsulError, TimeoutError) as error:
@@ -424,15 +427,15 @@ class Forwarder:
                         raise
                     raise error_for_caller(method, error) from error
             else:
-                return await self._for_caller(method, answer, source)
+                return await self._for_caller(method, response, source)
             await self._pause(changed)
 
     async def _for_caller(
-        self, method: Method, answer: bytes, source: tuple[str, int] | None
+        self, method: Method, response: bytes, source: tuple[str, int] | None
     ) -> Any:
         if source is not None:
-            return _Encoded(answer)
-        return await decoded_answer(method, answer)
+            return _Encoded(response)
+        return await decode_response(method, response)
 
     async def _pause(self, changed: asyncio.Event) -> None:
         """Waits until the leader has changed, or for a moment: the change may only be visible elsewhere."""
@@ -443,7 +446,7 @@ class Forwarder:
         except TimeoutError:
             return
 
-    def _forwarded(
+    def _forward(
         self,
         method: Method,
         request: Any,
@@ -451,7 +454,7 @@ class Forwarder:
         send: SendBody,
         source: tuple[str, int] | None,
     ) -> Awaitable[bytes]:
-        """Returns the answer to `send(body)`. Equal reads that do not block share a request."""
+        """Returns the response to `send(body)`. Equal reads that do not block share a request."""
         if getattr(request, "min_query_index", 0):
             return self._blocking(send, body, source) if client.get() else send(body)
         if method.is_random or not method.is_read:
@@ -479,7 +482,7 @@ class Forwarder:
         if leader is None or self._server.is_leader:
             raise errors.NoLeaderError
         superseded = TimeLimit(loop)  # `leader_changed` sets its time
-        calls = self._under_way.setdefault(leader, set())
+        calls = self._in_flight.setdefault(leader, set())
         calls.add(superseded)
         try:
             with superseded:
@@ -491,5 +494,5 @@ class Forwarder:
         finally:
             superseded.close()
             calls.discard(superseded)
-            if not calls and self._under_way.get(leader) is calls:
-                del self._under_way[leader]
+            if not calls and self._in_flight.get(leader) is calls:
+                del self._in_flight[leader]

@@ -45,7 +45,7 @@ class InsecureCaller:
         self._tls, self._domain, self._source = tls, domain, source
 
     async def call(self, to: Destination, method: str, body: bytes, deadline: float) -> bytes:
-        """Returns the body of the answer.
+        """Returns the body of the response.
 
         Raises `HopError`, `RemoteError`, `TransportError` or `TimeoutError`.
         """
@@ -55,7 +55,7 @@ class InsecureCaller:
         except ConnectError as error:
             raise HopError(DialStage.DIAL, to.datacenter, str(error)) from error
         try:
-            secure = await self._secured(stream, to, deadline)
+            secure = await self._start_tls(stream, to, deadline)
             async with asyncio.timeout_at(deadline):
                 return await RpcClientStream(secure, RESPONSE_BYTES_MAX).call(method, body)
         except TlsError as error:
@@ -65,7 +65,7 @@ class InsecureCaller:
         finally:
             stream.abort()
 
-    async def _secured(self, stream: PushStream, to: Destination, deadline: float) -> PushStream:
+    async def _start_tls(self, stream: PushStream, to: Destination, deadline: float) -> PushStream:
         await stream.write(bytes((TYPE_BYTE_TLS_INSECURE,)))
         config = self._tls.config
         name = server_name(to.datacenter, self._domain)

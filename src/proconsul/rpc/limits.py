@@ -60,7 +60,7 @@ class ConnectionLimiter:
 
 
 UNSENT_BYTES_MAX = 256 << 20
-"""The limit for the unread answers of all streams together."""
+"""The limit for the unread responses of all streams together."""
 ENVELOPE_BYTES_MAX = 256 << 10
 """How much larger than its HTTP body a transaction may become, because RPC spells out every field."""
 
@@ -80,8 +80,8 @@ class SharedLimits:
         limit = methods.request_bytes_max(method)
         return min(limit, self.values_bytes_max) if methods.has_values(method) else limit
 
-    def hold_answer(self, stream: Holder, body: object, size: int) -> None:
-        """Counts an answer until `unsent.release`. Beyond the limit, the slowest streams are closed."""
+    def hold_response(self, stream: Holder, body: object, size: int) -> None:
+        """Counts a response until `unsent.release`. Beyond the limit, the slowest streams are closed."""
         self.unsent.set_shared(stream, body, size)
         for slowest in self.unsent.evict_slowest():
             log.error(

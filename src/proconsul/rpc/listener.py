@@ -51,7 +51,7 @@ BUDGET = Budget(96 << 20, 96 << 20)
 STREAMS_PER_CONNECTION = 200
 """A client's limit of streams, on all its connections together, is this times its limit of connections."""
 MOVES_MAX = 6
-"""How many connections move to the main loop at once. Each costs it a third of a millisecond."""
+"""How many connections move to the main loop concurrently. Each costs it a third of a millisecond."""
 
 StreamHandler: TypeAlias = Callable[[PushStream], Awaitable[None]]
 """Owns the stream until it returns. Then the connection is closed."""
@@ -178,7 +178,7 @@ class RpcListener:
                 "Non-TLS connection attempted with VerifyIncoming set: conn=%s", _from(stream.peer)
             )
         else:
-            await self._typed(stream, first, connection)
+            await self._dispatch_typed(stream, first, connection)
 
     async def _native_tls(self, connection: _Connection, tls: TlsContexts, deadline: float) -> None:
         context = tls.server(client_certificate=True, alpn=ALPN_NAMES)
@@ -193,7 +193,7 @@ class RpcListener:
                 "accepted nativeTLS RPC: sni=%s protocol=%s conn=%s",
                 secure.peer.server_name, purpose.alpn, _from(secure.peer),
             )  # fmt: skip
-            if self._entitled(secure.peer, purpose):
+            if self._is_authorized(secure.peer, purpose):
                 await self._dispatch(secure, purpose, connection)
 
     async def _wrapped_tls(
@@ -213,7 +213,7 @@ class RpcListener:
                     _from(stream.peer),
                 )
                 return
-            await self._typed(secure, first[0], connection)
+            await self._dispatch_typed(secure, first[0], connection)
 
     async def _insecure_tls(
         self, connection: _Connection, tls: TlsContexts, deadline: float
@@ -226,16 +226,18 @@ class RpcListener:
         context = tls.server(client_certificate=False)
         secure = await server_handshake(stream, context, deadline=deadline)
         async with _established(secure):
-            await self._at_home(handler, secure, connection)
+            await self._on_main_loop(handler, secure, connection)
 
     # -- dispatching
 
-    async def _typed(self, stream: PushStream, type_byte: int, connection: _Connection) -> None:
+    async def _dispatch_typed(
+        self, stream: PushStream, type_byte: int, connection: _Connection
+    ) -> None:
         purpose = _BY_TYPE_BYTE.get(type_byte)
         if purpose is None:
             log.error("unrecognized RPC byte: byte=%d conn=%s", type_byte, _from(stream.peer))
             return
-        if self._typed_entitled(stream.peer, purpose):
+        if self._is_typed_authorized(stream.peer, purpose):
             await self._dispatch(stream, purpose, connection)
 
     async def _dispatch(
@@ -244,14 +246,16 @@ class RpcListener:
         handlers = self._handlers
         match purpose:
             case Purpose.RPC_SINGLE:
-                await self._at_home(handlers.on_rpc, stream, connection)
+                await self._on_main_loop(handlers.on_rpc, stream, connection)
             case Purpose.RPC_MULTI:
-                await self._at_home(partial(self._multiplex, connection.key), stream, connection)
+                await self._on_main_loop(
+                    partial(self._multiplex, connection.key), stream, connection
+                )
             case Purpose.RAFT:
                 self._metrics.incr("consul.rpc.raft_handoff")
                 await handlers.on_raft(stream)
             case Purpose.RPC_SNAPSHOT:
-                await self._at_home(handlers.on_snapshot, stream, connection)
+                await self._on_main_loop(handlers.on_snapshot, stream, connection)
             case Purpose.WAN_GOSSIP_PACKET:
                 await handlers.on_wan_packet(stream)
             case Purpose.WAN_GOSSIP_STREAM:
@@ -259,7 +263,7 @@ class RpcListener:
             case Purpose.RPC_GOSSIP:
                 log.error("network areas are not served: conn=%s", _from(stream.peer))
 
-    async def _at_home(
+    async def _on_main_loop(
         self, handler: StreamHandler, stream: PushStream, connection: _Connection
     ) -> None:
         """Runs `handler` on the main loop, after moving the connection there."""
@@ -324,15 +328,15 @@ class RpcListener:
 
     # -- what a certificate allows
 
-    def _typed_entitled(self, peer: PeerInfo, purpose: Purpose) -> bool:
+    def _is_typed_authorized(self, peer: PeerInfo, purpose: Purpose) -> bool:
         # Names are required only if the configuration says that all servers have them (ADR 7).
         tls = self._tls
         if tls is None or not (peer.tls and tls.config.verify_incoming):
             return True
         named = tls.config.verify_server_hostname or self._config.servers_have_names
-        return not named or self._entitled(peer, purpose)
+        return not named or self._is_authorized(peer, purpose)
 
-    def _entitled(self, peer: PeerInfo, purpose: Purpose) -> bool:
+    def _is_authorized(self, peer: PeerInfo, purpose: Purpose) -> bool:
         domain = self._config.domain.rstrip(".")
         if purpose is Purpose.RAFT:
             needed = server_name(self._config.datacenter, domain)

@@ -42,7 +42,7 @@ class Empty(GoStruct, frozen=True, gc=False):
 
 
 class RaftStats(GoStruct, frozen=True, gc=False):
-    """The answer of `Status.RaftStats` (autopilot.ServerStats): how far this server's log is."""
+    """The response of `Status.RaftStats` (autopilot.ServerStats): how far this server's log is."""
 
     last_contact: str = ""
     last_term: int = 0
@@ -163,7 +163,7 @@ OPERATOR_AUTOPILOT_SET_CONFIGURATION = _write(
     "Operator.AutopilotSetConfiguration", op.AutopilotSetConfigRequest, bool
 )
 OPERATOR_USAGE = Method("Operator.Usage", o.DCSpecificRequest, op.Usage)
-# Not a read, because only the leader knows the answer. A stale one would be wrong.
+# Not a read, because only the leader tracks health. A stale response would be wrong.
 OPERATOR_SERVER_HEALTH = _write(
     "Operator.ServerHealth", o.DCSpecificRequest, ap.OperatorHealthReply
 )
@@ -214,7 +214,7 @@ ACL_BINDING_RULE_SET = _write("ACL.BindingRuleSet", r.ACLBindingRuleSetRequest, 
 ACL_BINDING_RULE_DELETE = _write("ACL.BindingRuleDelete", r.ACLBindingRuleDeleteRequest, bool)
 ACL_LOGIN = _write("ACL.Login", r.ACLLoginRequest, t.ACLToken)
 ACL_LOGOUT = _write("ACL.Logout", r.ACLLogoutRequest, bool)
-# Not a read, because only the leader replicates. A stale answer would be wrong.
+# Not a read, because only the leader replicates. A stale response would be wrong.
 ACL_REPLICATION_STATUS = _write(
     "ACL.ReplicationStatus", o.DCSpecificRequest, r.ACLReplicationStatus
 )
@@ -299,7 +299,7 @@ WRITES = frozenset(name for name, method in METHODS.items() if not method.is_rea
 
 
 def request_bytes_max(method: str) -> int:
-    """Returns the size limit of a request. Unknown methods have one, too, since they get an answer."""
+    """Returns the size limit of a request. Unknown methods have one, too, since they get a response."""
     known = METHODS.get(method)
     return REQUEST_BYTES_MAX if known is None else known.request_bytes_max
 

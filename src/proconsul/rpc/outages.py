@@ -1,6 +1,6 @@
 """Remembers datacenters that do not answer. Calls skip them until they answer a probe.
 
-A server that refuses connections fails at once. A server that says nothing, because its machine hangs or
+A server that refuses connections fails immediately. A server that says nothing, because its machine hangs or
 the network drops packets, costs every call its whole time limit, and DNS clients give up earlier. If
 only one server of a datacenter says nothing, reads that wait for it continue with the next server.
 Consul has nothing like this. Replication from such a datacenter restarts as soon as it answers.
@@ -27,9 +27,9 @@ PROBE_S = 2.0
 PAUSE_S = 1.0
 """The time between two probes."""
 SERVERS_MAX = 3
-"""How many servers of a datacenter are probed at once."""
+"""How many servers of a datacenter are probed concurrently."""
 PROBED_MAX = 256
-"""How many datacenters are probed at once. Gossip may report thousands of invented ones as failed."""
+"""How many datacenters are probed concurrently. Gossip may report thousands of invented ones as failed."""
 
 PingDestination = Callable[[Destination, float], Awaitable[bool]]
 """Returns True if the server answers before the deadline (event loop's clock)."""
@@ -61,13 +61,13 @@ class Outages:
 
     def suspect(self, datacenter: str, error: Exception) -> None:
         """Probes a datacenter that did not answer. It counts as silent if the probe also fails."""
-        has_room = len(self._probed) < PROBED_MAX
-        if has_room and datacenter not in self._probed and not self._scope.closed:
+        has_capacity = len(self._probed) < PROBED_MAX
+        if has_capacity and datacenter not in self._probed and not self._scope.closed:
             self._probed.add(datacenter)
             _ = self._scope.spawn(f"probe {datacenter}", self._probe(datacenter, error))
 
     @asynccontextmanager
-    async def impatient(self, to: Destination, *, blocks: bool = False) -> AsyncIterator[None]:
+    async def fail_fast(self, to: Destination, *, blocks: bool = False) -> AsyncIterator[None]:
         """Raises `TimeoutError` in the calls inside as soon as this server turns out to be silent.
 
         Calls that take long cause a probe of the server, unless they are blocking queries.
@@ -92,13 +92,13 @@ class Outages:
 
     async def _probe(self, datacenter: str, error: Exception) -> None:
         try:
-            while (servers := self._servers(datacenter)) and not await self._answers(
+            while (servers := self._servers(datacenter)) and not await self._probe_servers(
                 servers[:SERVERS_MAX], all_of_them=datacenter not in self._silent
             ):
                 if datacenter not in self._silent:
                     self._silent[datacenter] = _skipped(datacenter, error)
                     log.warning(
-                        "datacenter is silent, calls to it fail at once until it answers: "
+                        "datacenter is silent, calls to it fail immediately until it responds: "
                         "datacenter=%s error=%s",
                         datacenter,
                         error,
@@ -118,14 +118,14 @@ class Outages:
                 if not call.expired():
                     call.reschedule(now)
 
-    async def _answers(self, servers: Sequence[Destination], *, all_of_them: bool) -> bool:
+    async def _probe_servers(self, servers: Sequence[Destination], *, all_of_them: bool) -> bool:
         """Returns True if any server answers.
 
         `all_of_them`: wait for each server. If only some answer, calls to the others are given up.
         """
         deadline = asyncio.get_running_loop().time() + PROBE_S
         async with TaskScope("probes") as scope:
-            pings = [scope.spawn(to.node, self._answer(to, deadline)) for to in servers]
+            pings = [scope.spawn(to.node, self._probe_server(to, deadline)) for to in servers]
             if all_of_them:
                 answers = [await ping for ping in pings]
                 if any(answers):
@@ -137,7 +137,7 @@ class Outages:
                     return True
         return False
 
-    async def _answer(self, to: Destination, deadline: float) -> bool:
+    async def _probe_server(self, to: Destination, deadline: float) -> bool:
         return await self._ping(to, deadline)
 
 

@@ -65,11 +65,11 @@ class ConnectionPool:
         return len(self._connections)
 
     async def rpc(self, to: Destination, method: str, body: bytes, deadline: float) -> bytes:
-        """Returns the body of the answer to `method`. `deadline` is a time on the event loop's clock.
+        """Returns the body of the response to `method`. `deadline` is a time on the event loop's clock.
 
         Raises `RemoteError` if the server answered with an error, `HopError` if it could not be
-        dialled, `TransportError` if no answer came (`DeadlineError` if none came in time), and `BusyError`
-        if there is no memory for a long answer.
+        dialled, `TransportError` if no response came (`DeadlineError` if none came in time), and `BusyError`
+        if there is no memory for a long response.
         """
         if len(body) > (size_max := request_bytes_max(method)):  # our servers would refuse it
             raise RemoteError(str(TooLargeError(method, 0, size_max)))
@@ -82,7 +82,7 @@ class ConnectionPool:
                     # The peer may have closed the session long ago without our noticing.
                     if not error.safe_to_retry:
                         raise
-            return await (await self._with_room(to, deadline)).call(method, body, deadline)
+            return await (await self._with_capacity(to, deadline)).call(method, body, deadline)
         except RemoteError:
             raise
         except TimeoutError:
@@ -138,8 +138,8 @@ class ConnectionPool:
 
     # -- inner workings
 
-    async def _with_room(self, to: Destination, deadline: float) -> PooledConnection:
-        """Returns the first connection to a server that has room for another call."""
+    async def _with_capacity(self, to: Destination, deadline: float) -> PooledConnection:
+        """Returns the first connection to a server that has capacity for another call."""
         number = 0
         while (connection := await self._connect((to, number), deadline)).calls >= CALLS_MAX:
             number += 1

@@ -1,4 +1,4 @@
-"""Serves net/rpc on one stream, as Consul's `handleConsulConn` does: answers come in order of the requests.
+"""Serves net/rpc on one stream, as Consul's `handleConsulConn` does: responses come in order of the requests.
 
 Each stream runs one request at a time, so the number of streams limits the concurrency of a session. If
 the peer closes the stream, its request is cancelled, so that no blocking query continues without a caller.
@@ -29,18 +29,18 @@ log = logging.getLogger("proconsul.rpc")
 REQUEST_BYTES_MAX = LARGE_REQUEST_BYTES_MAX
 MESSAGE_S = 60.0
 """How long one message may take to arrive. Callers give up much earlier."""
-ANSWER_BYTES_PER_MESSAGE_S = 4 << 20
-"""The peer has `MESSAGE_S` to read an answer, and `MESSAGE_S` more for every 4 MiB of it."""
+RESPONSE_BYTES_PER_MESSAGE_S = 4 << 20
+"""The peer has `MESSAGE_S` to read a response, and `MESSAGE_S` more for every 4 MiB of it."""
 DISCARD_S = 5.0
 """How long the rest of a refused request may take to arrive."""
-COUNTED_REQUEST_BYTES, COUNTED_ANSWER_BYTES = 1024, 8192
-"""Smaller requests and unread answers are not counted. They need less memory than their streams, which
+COUNTED_REQUEST_BYTES, COUNTED_RESPONSE_BYTES = 1024, 8192
+"""Smaller requests and unread responses are not counted. They need less memory than their streams, which
 are limited."""
 _VALUES_HINT = ": raise limits.kv_max_value_size or limits.txn_max_req_len on the servers, too"
 
 Dispatch: TypeAlias = Callable[[str, bytes, PeerInfo], Awaitable[list[bytes]]]
-"""(method, body, caller) -> body of the answer, in parts. The text of a `ProconsulError` is sent as the
-error of the answer. Any other exception is a bug: it is logged, and the caller gets no details."""
+"""(method, body, caller) -> body of the response, in parts. The text of a `ProconsulError` is sent as the
+error of the response. Any other exception is a bug: it is logged, and the caller gets no details."""
 
 
 class RpcServerSession:
@@ -78,7 +78,7 @@ class RpcServerSession:
                 stream.on_end(self._peer_gone)
                 while await self._serve_next() and not self._decoder.idle:
                     self._hold(self._decoder.held_bytes, 0)
-                    await asyncio.sleep(0)  # a stream gets one request in each turn of the loop
+                    await asyncio.sleep(0)  # a stream gets one request in each loop iteration
                 stream.on_end(None)
                 self._hold(self._decoder.held_bytes, 0)
         except TooLargeError as error:
@@ -130,10 +130,10 @@ class RpcServerSession:
         if isinstance(self._stream, YamuxStream) and self._stream.broken:
             # The request was buffered until its sender gave up. A write would now overwrite newer ones.
             raise StreamError("the caller has abandoned its request")
-        answer = await self._answer(request.method, request.seq, body)
-        write_message(self._stream, request.method, answer[0])
-        if len(answer) > 1 or self._stream.write_paused:
-            await self._send_rest(answer)
+        response = await self._respond(request.method, request.seq, body)
+        write_message(self._stream, request.method, response[0])
+        if len(response) > 1 or self._stream.write_paused:
+            await self._send_rest(response)
         return True
 
     async def _send_rest(self, parts: list[bytes]) -> None:
@@ -142,18 +142,20 @@ class RpcServerSession:
         Raises `StreamError`, also if the peer does not read them in time.
         """
         stream, size = self._stream, sum(map(len, parts))
-        if size >= COUNTED_ANSWER_BYTES:
-            # The parts in the middle are rows, which all callers with the same answer share.
-            self._shared.hold_answer(stream, parts[len(parts) // 2], size)
+        if size >= COUNTED_RESPONSE_BYTES:
+            # The parts in the middle are rows, which all callers with the same response share.
+            self._shared.hold_response(stream, parts[len(parts) // 2], size)
         try:
-            async with asyncio.timeout(MESSAGE_S * (1 + size / ANSWER_BYTES_PER_MESSAGE_S)):
+            async with asyncio.timeout(MESSAGE_S * (1 + size / RESPONSE_BYTES_PER_MESSAGE_S)):
                 await stream.drain()
                 for part in parts[1:]:
                     for start in range(0, len(part), PART_BYTES):
                         await asyncio.sleep(0)  # a peer may read as fast as we write
                         await stream.write(part[start : start + PART_BYTES])
         except TimeoutError:
-            log.error("closing an RPC stream whose answer is not read: conn=%s", _from(stream.peer))
+            log.error(
+                "closing an RPC stream whose response is not read: conn=%s", _from(stream.peer)
+            )
             stream.abort()
             raise StreamError("i/o timeout") from None
         finally:
@@ -162,7 +164,7 @@ class RpcServerSession:
     async def _refuse(self, error: TooLargeError) -> None:
         """Answers with the error, and discards the rest of the message until the caller ends the stream.
 
-        Callers read an answer only after they have sent the whole request.
+        Callers read a response only after they have sent the whole request.
         """
         stream, left = self._stream, REQUEST_BYTES_MAX
         self._metrics.incr("consul.rpc.request_error")
@@ -186,7 +188,7 @@ class RpcServerSession:
         else:
             hold_unfinished(self._shared.unfinished, self._stream, unfinished)
 
-    async def _answer(self, method: str, seq: int, body: bytes) -> list[bytes]:
+    async def _respond(self, method: str, seq: int, body: bytes) -> list[bytes]:
         try:
             first, *rest = await self._dispatch(method, body, self._stream.peer)
             if len(first) > PART_BYTES:

@@ -1,6 +1,6 @@
 """The snapshot RPC: a header and a stream of bytes of unknown length, in both directions.
 
-Follows agent/consul/snapshot_endpoint.go. A half-close ends the bytes of the request. Those of the answer
+Follows agent/consul/snapshot_endpoint.go. A half-close ends the bytes of the request. Those of the response
 end with the connection.
 """
 
@@ -33,7 +33,7 @@ DIAL_S = 10.0
 SLOT_WAIT_S = 60.0
 RESPONSE_S = 900.0
 """The time for the response once the body is sent. A server may take several minutes for a restore."""
-UNANSWERED_MAX, UNANSWERED_OF_CLIENT_MAX = 8, 2
+PENDING_MAX, PENDING_OF_CLIENT_MAX = 8, 2
 """How many requests of one agent wait for the response of another server, and how many of one client."""
 
 
@@ -86,14 +86,14 @@ async def serve(stream: Stream, caller: SnapshotCaller) -> None:
         return
     client.set((stream.peer.address[0],))
     try:
-        response, answer = await caller.snapshot(request, _body(stream, rest))
+        response, result = await caller.snapshot(request, _body(stream, rest))
     except (ProconsulError, OSError, TimeoutError) as error:
         await stream.write(encode(SnapshotResponse(error=str(error) or "timeout")))
         await stream.aclose()
         return
-    async with aclosing(answer):
+    async with aclosing(result):
         await _write(stream, encode(response))
-        async for chunk in answer:
+        async for chunk in result:
             await _write(stream, chunk)
     await stream.aclose()
 
@@ -107,7 +107,7 @@ class SnapshotRelay:
 
     def __init__(self, dialer: Dialer) -> None:
         self._dialer = dialer
-        self._unanswered = FairSemaphore(UNANSWERED_MAX, of_client=UNANSWERED_OF_CLIENT_MAX)
+        self._pending = FairSemaphore(PENDING_MAX, of_client=PENDING_OF_CLIENT_MAX)
 
     async def call(
         self, to: Destination, request: SnapshotRequest, body: AsyncIterator[bytes]
@@ -119,7 +119,7 @@ class SnapshotRelay:
         async with AsyncExitStack() as stack:
             try:
                 async with asyncio.timeout(SLOT_WAIT_S):
-                    await stack.enter_async_context(self._unanswered.slot())
+                    await stack.enter_async_context(self._pending.slot())
             except TimeoutError:
                 raise BusyError("other snapshots are being passed on: try again later") from None
             deadline = asyncio.get_running_loop().time() + DIAL_S

@@ -38,7 +38,7 @@ class Routing(Enum):
     DATACENTER = auto()
     """Any server of the request's datacenter."""
     LEADER = auto()
-    """The leader of the request's datacenter, or any server there if the request allows stale answers."""
+    """The leader of the request's datacenter, or any server there if the request allows stale responses."""
     PRIMARY = auto()
     """Like LEADER, but always in the primary datacenter."""
 
@@ -53,7 +53,7 @@ class Cost(Enum):
     POINT = "point", 1.0
     """A few rows, found by key, or a few numbers."""
     ROWS = "rows", 30.0
-    """All rows that the caller may see, in steps."""
+    """All rows that the caller may see, in batches."""
     WRITE = "write", 5.0
     """A command in the log, which every server applies in one step."""
     SIGNING = "signing", 5.0
@@ -83,7 +83,7 @@ class Method(Struct, Generic[RequestT, ResponseT], frozen=True, eq=False):
     has_values: bool = False
     """True if the server's limits for values and transactions apply to a request, too."""
     is_random: bool = False
-    """True if equal requests get different answers, which spread the load."""
+    """True if equal requests get different responses, which spread the load."""
 
     @override
     def __repr__(self) -> str:

@@ -26,7 +26,7 @@ _PROGRAMS = Path(".peers/programs")
 def consul() -> str:
     """Returns the path of Consul 1.8.7: `PROCONSUL_CONSUL_BIN`, or the file of scripts/get-consul."""
     given = os.environ.get("PROCONSUL_CONSUL_BIN", "")
-    candidates = [Path(given)] if given else _fetched(_CONSUL)
+    candidates = [Path(given)] if given else _fetch(_CONSUL)
     for path in candidates:
         if os.access(path, os.X_OK):
             return str(path)
@@ -37,7 +37,7 @@ def consul() -> str:
 
 def programs() -> Path:
     """Returns the directory of scripts/get-programs, with programs that people use with Consul."""
-    for path in _fetched(_PROGRAMS):
+    for path in _fetch(_PROGRAMS):
         if (path / ".stamp").exists():
             return path
     return missing("no programs in .peers: run scripts/get-programs")
@@ -45,7 +45,7 @@ def programs() -> Path:
 
 def prometheus() -> str:
     """Returns the path of a Prometheus with service discovery for Consul, which Debian 12's lacks."""
-    for path in _fetched(_PROMETHEUS):
+    for path in _fetch(_PROMETHEUS):
         if os.access(path, os.X_OK):
             return str(path)
     return missing("no prometheus in .peers: run scripts/get-programs")
@@ -68,7 +68,7 @@ def chromium() -> str:
 
 def axe() -> Path:
     """Returns the script that checks whether a page is accessible."""
-    for path in _fetched(_AXE):
+    for path in _fetch(_AXE):
         if path.exists():
             return path
     return missing("no axe in .peers: run scripts/get-console-tools")
@@ -113,7 +113,7 @@ def namespaces() -> None:
         pytest.skip(f"no network namespaces: {reason}")
 
 
-def _fetched(path: Path) -> list[Path]:
+def _fetch(path: Path) -> list[Path]:
     """Returns the places where a path of this project may be: the current directory and its parents."""
     return [parent / path for parent in (Path.cwd(), *Path.cwd().parents)]
 

@@ -1,4 +1,4 @@
-"""Rights on an agent (agent/acl_test.go): its services, checks, members, and its master token."""
+"""Permissions on an agent (agent/acl_test.go): its services, checks, members, and its master token."""
 
 from __future__ import annotations
 
@@ -101,17 +101,17 @@ PROXY = service(
 )
 Ask = Callable[[Access, str], Awaitable[None]]
 CASES: list[tuple[Ask, dict[str, str]]] = [
-    (lambda a, t: a.vet_service(t, service("web")),
+    (lambda a, t: a.require_service_write(t, service("web")),
      {"web": "", "db": "Missing service:write on web"}),
-    (lambda a, t: a.vet_service(t, service("db", id="web1")),
+    (lambda a, t: a.require_service_write(t, service("db", id="web1")),
      {"db": "Missing service:write on db", "web": "Missing service:write on db"}),
-    (lambda a, t: a.vet_service(t, PROXY), {"web": "Missing service:write on db"}),
-    (lambda a, t: a.vet_service(t, service("db", id="d"), ["up"]), {"db": "-"}),
-    (lambda a, t: a.vet_service(t, service("db", id="d"), ["disk"]),
+    (lambda a, t: a.require_service_write(t, PROXY), {"web": "Missing service:write on db"}),
+    (lambda a, t: a.require_service_write(t, service("db", id="d"), ["up"]), {"db": "-"}),
+    (lambda a, t: a.require_service_write(t, service("db", id="d"), ["disk"]),
      {"db": "Missing node:write on me"}),
-    (lambda a, t: a.vet_service(t, service("db", id="d"), ["_service_maintenance:web1"]),
+    (lambda a, t: a.require_service_write(t, service("db", id="d"), ["_service_maintenance:web1"]),
      {"db": "Missing node:write on me"}),
-    (lambda a, t: a.vet_service(t, service("web", id="web1"), ["up", "new"]), {"web": ""}),
+    (lambda a, t: a.require_service_write(t, service("web", id="web1"), ["up", "new"]), {"web": ""}),
     (lambda a, t: run_check(a, t, a.authorize_service_update, "web1"),
      {"web": "", "db": "-", "reader": "Missing service:write on web"}),
     (lambda a, t: run_check(a, t, a.authorize_check, check(check_id="new", service_id="web1")),
@@ -172,10 +172,12 @@ def test_a_check_follows_only_services_that_the_caller_may_read() -> None:
     async def scene() -> None:
         access, follows = world(), CheckType(alias_service="web1")
         for token in ("web", "reader"):
-            await access.vet_aliases(token, [follows])
-        await access.vet_aliases("db", [CheckType(alias_service="none"), CheckType(tcp="x:1")])
+            await access.require_alias_read(token, [follows])
+        await access.require_alias_read(
+            "db", [CheckType(alias_service="none"), CheckType(tcp="x:1")]
+        )
         with pytest.raises(errors.PermissionDeniedError):
-            await access.vet_aliases("db", [follows])
+            await access.require_alias_read("db", [follows])
 
     asyncio.run(scene())
 

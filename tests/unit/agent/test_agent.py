@@ -105,7 +105,7 @@ def _server(agent: Agent) -> Server:
 def test_what_keeps_a_registration_waiting_keeps_nobody_else(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Neither the event loop with the disk, nor others' registrations with the rights of a token."""
+    """Neither the event loop with the disk, nor others' registrations with the permissions of a token."""
 
     async def test() -> None:
         agent = _agent("s1", tmp_path)
@@ -444,7 +444,7 @@ def test_a_new_leaders_event_makes_an_agent_compare_everything(
     asyncio.run(test())
 
 
-def test_what_the_catalog_has_otherwise_is_mended_after_it(
+def test_what_the_catalog_has_otherwise_is_fixed_after_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(agent_module, "NEW_LEADER_S_MAX", 0.05)

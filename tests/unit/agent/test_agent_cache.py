@@ -172,7 +172,7 @@ def test_failing_refreshes_back_off(monkeypatch: pytest.MonkeyPatch) -> None:
         servers.change(NoServersError())
         await until(lambda: len(servers.calls) >= 5)
         await pass_iterations()
-        # The first answer, three failures at once, and one after which it waits.
+        # The first response, three failures at once, and one after which it waits.
         assert len(servers.calls) == 1 + cache_module.BACKOFF_AFTER + 1
 
     run(test)
@@ -220,7 +220,7 @@ def test_the_least_recently_asked_for_makes_room(monkeypatch: pytest.MonkeyPatch
     run(test)
 
 
-def test_an_answer_that_nobody_asks_for_is_refreshed_a_few_times_only() -> None:
+def test_a_response_that_nobody_asks_for_is_refreshed_a_few_times_only() -> None:
     async def test(cache: Cache, servers: Servers) -> None:
         await cache.get(HEALTH_SERVICES, REQUEST)
         for _ in range(10):
@@ -232,7 +232,7 @@ def test_an_answer_that_nobody_asks_for_is_refreshed_a_few_times_only() -> None:
     run(test)
 
 
-def test_an_answer_that_is_asked_for_between_changes_is_kept_fresh() -> None:
+def test_a_response_that_is_asked_for_between_changes_is_kept_fresh() -> None:
     async def test(cache: Cache, servers: Servers) -> None:
         await cache.get(HEALTH_SERVICES, REQUEST)
         for _ in range(10):
@@ -317,7 +317,7 @@ def test_of_a_million_tags_only_a_few_are_measured() -> None:
     assert len(measured) <= 256
 
 
-def test_an_answer_is_measured_without_encoding_it() -> None:
+def test_a_response_is_measured_without_encoding_it() -> None:
     checks = [HealthCheck(service_tags=["x" * 60_000])] * 1024
 
     async def test(cache: Cache, servers: Servers) -> None:
@@ -343,7 +343,7 @@ def test_nothing_is_remembered_for_who_may_not_read_it() -> None:
     run(test)
 
 
-def test_no_kind_of_answer_is_refreshed_for_a_token_without_rights() -> None:
+def test_no_kind_of_answer_is_refreshed_for_a_token_without_permissions() -> None:
     match = SimpleNamespace(entries=[SimpleNamespace(name="web")])
     request = SimpleNamespace(service_name="web", name="web", node="n1", match=match)
     kinds = [kind for kind in vars(cache_types).values() if isinstance(kind, cache_types.CacheType)]
@@ -351,7 +351,7 @@ def test_no_kind_of_answer_is_refreshed_for_a_token_without_rights() -> None:
     everything = PolicyAuthorizer(NO_RULES, default_allow=True)
     for kind in kinds:
         assert kind.may_read(everything, request), kind.name
-        if kind.refresh and kind.depends_on_rights:
+        if kind.refresh and kind.depends_on_permissions:
             assert not kind.may_read(nothing, request), kind.name
 
 
@@ -387,7 +387,7 @@ def test_a_token_that_is_gone_gets_nothing_from_memory() -> None:
     run(test)
 
 
-def test_other_rights_have_the_servers_asked_anew() -> None:
+def test_other_permissions_have_the_servers_asked_anew() -> None:
     async def test(cache: Cache, servers: Servers) -> None:
         await cache.get(HEALTH_SERVICES, REQUEST)
         servers.authorizer = AllowAll()

@@ -29,8 +29,8 @@ def test_a_call_waits_until_a_server_is_found() -> None:
             await asyncio.sleep(0)
             assert not early.done()
             await asking.lan.join([f"{LOOPBACK}:{server.lan.local().address[1]}"])
-            answer = await early
-            assert answer.index
+            response = await early
+            assert response.index
         finally:
             await asking.aclose()
             await server.aclose()

@@ -30,7 +30,7 @@ ENOUGH = 5
         (TimeoutError(), "ERROR Coordinate update error: error=deadline exceeded"),
     ],
 )
-def test_failures_are_told_once(
+def test_failures_are_reported_once(
     failure: Exception, line: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     asked = 0

@@ -74,7 +74,7 @@ def test_filters_choose_agents(filters: dict[str, str], meant: bool) -> None:
     changed = events.changed()
 
     async def hear() -> None:
-        events.heard(said(event(**filters)))
+        events.receive(said(event(**filters)))
         await until(lambda: not events._waiting)
 
     asyncio.run(hear())
@@ -85,12 +85,12 @@ def test_filters_are_applied_in_steps_and_events_keep_their_order() -> None:
     async def test() -> None:
         events = UserEvents("n1", list, None)
         for ltime in range(20):
-            events.heard(said(event(node_filter="" if ltime % 2 else "(.?){120}$"), ltime))
+            events.receive(said(event(node_filter="" if ltime % 2 else "(.?){120}$"), ltime))
         assert not events.recent()
         await until(lambda: len(events.recent()) == 20)
         assert [heard.ltime for heard in events.recent()] == list(range(20))
         for _ in range(2 * WAITING_MAX):
-            events.heard(said(event(node_filter="n")))
+            events.receive(said(event(node_filter="n")))
         assert len(events._waiting) == WAITING_MAX
 
     asyncio.run(test())
@@ -98,11 +98,11 @@ def test_filters_are_applied_in_steps_and_events_keep_their_order() -> None:
 
 def test_only_users_events_are_kept_and_only_the_last() -> None:
     events = UserEvents("n1", list, None)
-    events.heard(GossipEvent(1, "consul:new-leader", b"s1", False))
-    events.heard(GossipEvent(1, "consul:event:x", b"\xc1", False))
+    events.receive(GossipEvent(1, "consul:new-leader", b"s1", False))
+    events.receive(GossipEvent(1, "consul:event:x", b"\xc1", False))
     assert not events.recent()
     for ltime in range(EVENTS_MAX + 3):
-        events.heard(said(event(), ltime))
+        events.receive(said(event(), ltime))
     assert [heard.ltime for heard in events.recent()] == list(range(3, EVENTS_MAX + 3))
 
 
@@ -110,7 +110,7 @@ def test_commands_are_run_or_ignored_but_never_listed() -> None:
     run: list[FiredEvent] = []
     for remote_exec in (run.append, None):
         events = UserEvents("n1", list, remote_exec)
-        events.heard(said(event(REMOTE_EXEC)))
+        events.receive(said(event(REMOTE_EXEC)))
         assert not events.recent()
     assert [one.name for one in run] == [REMOTE_EXEC]
 

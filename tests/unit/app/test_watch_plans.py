@@ -173,5 +173,5 @@ def test_a_long_list_is_converted_like_a_short_one(size: int, count: int) -> Non
     indexes = {"CreateIndex": 1, "ModifyIndex": 2, "LockIndex": 0, "Flags": (1 << 64) - 1}
     rows = [{"Key": f'a"}},{{<{number}', "Value": None, **indexes} for number in range(count)]
     body = to_json(rows)
-    portions = [body[at : at + size] for at in range(0, len(body), size)]
-    assert _convert_long(watch, portions)[0] == to_json(watch.form(rows)) + b"\n"
+    chunks = [body[at : at + size] for at in range(0, len(body), size)]
+    assert _convert_long(watch, chunks)[0] == to_json(watch.form(rows)) + b"\n"

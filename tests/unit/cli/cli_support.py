@@ -14,7 +14,7 @@ import pytest
 class Agent:
     """Answers by path (and by "METHOD path" before that), remembers what it was asked.
 
-    An answer is a status and a body: bytes, text, or what becomes JSON.
+    A response is a status and a body: bytes, text, or what becomes JSON.
     """
 
     def __init__(self) -> None:

@@ -128,8 +128,8 @@ def test_why_a_restore_is_refused_is_shown_though_its_bytes_were_not_read(
         connection, _ = listener.accept()
         with connection:
             connection.recv(4096)
-            answer = b"HTTP/1.1 429 Too Many Requests\r\nContent-Length: 5\r\n\r\nlater"
-            connection.sendall(answer)
+            response = b"HTTP/1.1 429 Too Many Requests\r\nContent-Length: 5\r\n\r\nlater"
+            connection.sendall(response)
 
     monkeypatch.setenv("CONSUL_HTTP_ADDR", f"127.0.0.1:{listener.getsockname()[1]}")
     refusing = threading.Thread(target=refuse)

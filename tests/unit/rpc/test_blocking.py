@@ -146,7 +146,7 @@ def test_those_whose_time_is_up_together_are_answered_a_few_at_a_time() -> None:
     asyncio.run(run())
 
 
-def test_an_answer_that_takes_long_is_not_made_anew_for_changes_of_something_else() -> None:
+def test_a_response_that_takes_long_is_not_made_anew_for_changes_of_something_else() -> None:
     """It once was, without a pause: each evaluation was overtaken by the next write."""
 
     async def run() -> None:
@@ -156,10 +156,10 @@ def test_an_answer_that_takes_long_is_not_made_anew_for_changes_of_something_els
         async def slow() -> QueryResult[list[DirEntry]]:
             nonlocal evaluated
             evaluated += 1
-            answer = run_to_completion(store.kv.entries("k/"))
+            response = run_to_completion(store.kv.entries("k/"))
             await asyncio.sleep(0)
             store.write(5 + evaluated, lambda tx: kv.set_entry(tx, DirEntry.of(f"x{evaluated}")))
-            return answer
+            return response
 
         waiting = asyncio.get_running_loop().create_task(block(slow, 5, 60.0))
         for _ in range(100):

@@ -22,7 +22,7 @@ from proconsul.domain.base import encode
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import expansion, methods
-from proconsul.rpc.expansion import decoded_answer
+from proconsul.rpc.expansion import decode_response
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.table import (
     Call,
@@ -154,13 +154,13 @@ def test_large_requests_of_one_client_are_decoded_two_at_a_time() -> None:
     assert asyncio.run(test()) <= 2
 
 
-def test_the_answer_to_a_write_is_decoded_however_busy_the_agent_is(
+def test_the_response_to_a_write_is_decoded_however_busy_the_agent_is(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(turns_module, "WAITING_MAX", 0)
-    answer = txn.TxnResponse(errors=[txn.TxnError(what="x" * 100)] * 1000)
-    decoding = decoded_answer(methods.TXN_APPLY, encode(answer))
-    assert virtual_time.run(decoding) == answer
+    response = txn.TxnResponse(errors=[txn.TxnError(what="x" * 100)] * 1000)
+    decoding = decode_response(methods.TXN_APPLY, encode(response))
+    assert virtual_time.run(decoding) == response
 
 
 def test_a_call_of_megabytes_is_decoded_only_for_a_token_that_may_write() -> None:

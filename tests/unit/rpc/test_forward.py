@@ -350,7 +350,7 @@ def test_a_silent_leader_is_not_waited_for_once_another_leads(
             result = await forwarder.call(name, LOCAL_WRITE if name == methods.KVS_APPLY else HERE)
         except errors.OutcomeUnknownError as error:
             result = str(error)
-        assert not forwarder._under_way
+        assert not forwarder._in_flight
         return [to.node for to, _, _ in server.sent], result
 
     asked, result = virtual_time.run(main())
@@ -385,7 +385,7 @@ def test_other_datacenters_servers_are_tried_in_turn() -> None:
     assert not server.failed
 
 
-def test_datacenters_without_servers_are_told_apart() -> None:
+def test_datacenters_without_servers_are_reported_apart() -> None:
     server = FakeServer(names={"dc2"})
     forwarder = new_forwarder(server)
     with pytest.raises(errors.DatacenterNotAvailableError):
@@ -563,7 +563,7 @@ def test_an_endpoint_is_defined_once() -> None:
     assert list(EndpointTable([endpoint])) == [endpoint]
 
 
-def test_rights_that_changed_while_a_query_waited_count() -> None:
+def test_permissions_that_changed_while_a_query_waited_count() -> None:
     server = FakeServer(
         is_leader=True, rights={"t": PolicyAuthorizer(NO_RULES, default_allow=True)}
     )
@@ -644,7 +644,7 @@ def test_calls_of_other_agents_count_against_the_request_limits(
         virtual_time.run(forwarder.dispatch("KVS.Apply", encode(LOCAL_WRITE), PEER))
 
 
-def test_equal_reads_are_not_refused_because_their_sender_has_no_room_for_the_answer() -> None:
+def test_equal_reads_are_not_refused_because_their_sender_has_no_room_for_the_response() -> None:
     async def test() -> list[bool]:
         outcomes: list[bytes | Exception] = [encode(ANSWER), BusyError("busy"), encode(ANSWER)]
         server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=outcomes)

@@ -1,4 +1,4 @@
-"""Callers that flood a server with small requests, or never read its answers."""
+"""Callers that flood a server with small requests, or never read its responses."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ ROWS = b"\xdb" + MB.to_bytes(4, "big") + bytes(MB)
 
 
 class Failing(Service):
-    """Refuses every request at once, and counts the requests of each turn of the loop."""
+    """Refuses every request at once, and counts the requests of each loop iteration."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -121,7 +121,7 @@ def test_one_byte_of_a_message_counts_with_the_memory_of_its_decoder(
     run(test)
 
 
-def test_an_answer_that_is_not_read_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_response_that_is_not_read_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server_session, "MESSAGE_S", 0.05)
 
     async def test() -> None:
@@ -139,7 +139,7 @@ def test_an_answer_that_is_not_read_is_given_up(monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.parametrize(("method", "kept"), [("Test.Own", 2), ("Test.Shared", 6)])
-def test_unread_answers_are_limited_together_and_shared_rows_count_once(
+def test_unread_responses_are_limited_together_and_shared_rows_count_once(
     method: str, kept: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "UNSENT_BYTES_MAX", 3 * MB)

@@ -191,7 +191,7 @@ def test_native_tls_always_demands_a_certificate(authority: TestAuthority) -> No
         ("", "dc1", Purpose.RPC_SNAPSHOT, True),
     ],
 )
-def test_rights_by_certificate(
+def test_permissions_by_certificate(
     authority: TestAuthority, node: str, datacenter: str, purpose: Purpose, allowed: bool
 ) -> None:
     async def test() -> None:
@@ -216,7 +216,7 @@ def test_rights_by_certificate(
         ({"verify_incoming": False, "verify_server_hostname": True}, True, "", "dc1", True),
     ],
 )
-def test_rights_by_certificate_after_a_type_byte(
+def test_permissions_by_certificate_after_a_type_byte(
     authority: TestAuthority,
     settings: dict[str, bool],
     federated: bool,

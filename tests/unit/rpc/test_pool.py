@@ -312,7 +312,7 @@ def test_a_retired_connection_ends_with_its_last_call_while_new_ones_dial() -> N
     virtual_time.run(test())
 
 
-def test_a_long_answer_is_refused_while_it_arrives_unless_it_is_that_of_a_write() -> None:
+def test_a_long_response_is_refused_while_it_arrives_unless_it_is_that_of_a_write() -> None:
     body = b"\xdb" + (1_000_000).to_bytes(4, "big") + bytes(1_000_000)
 
     async def test() -> None:

@@ -44,14 +44,14 @@ def test_a_list(count: int) -> None:
 
 def test_a_map() -> None:
     services = {f"service-{number:05}": ["a", "b"] for number in MANY}
-    answer = c.IndexedServices(services=services, index=7)
-    assert encoded(answer) == encode(answer)
+    response = c.IndexedServices(services=services, index=7)
+    assert encoded(response) == encode(response)
 
 
 def test_names_that_are_not_utf8() -> None:
     rows = [kv.DirEntry.of(f"k{number}\udcff", b"v") for number in range(300)]
-    answer = kv.IndexedDirEntries(entries=rows)
-    assert decode(encoded(answer), kv.IndexedDirEntries) == answer
+    response = kv.IndexedDirEntries(entries=rows)
+    assert decode(encoded(response), kv.IndexedDirEntries) == response
 
 
 @pytest.mark.parametrize(

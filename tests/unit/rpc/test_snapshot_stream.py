@@ -81,9 +81,9 @@ def test_bytes_flow_both_ways() -> None:
         caller = _Caller()
         dialer = _Dialer(lambda stream: serve(stream, caller))
         request = SnapshotRequest("dc1", "token", op=SnapshotOp.RESTORE)
-        response, answer = await call(dialer, TO, request, chunks(*BIG), 99.0)
+        response, result = await call(dialer, TO, request, chunks(*BIG), 99.0)
         assert (response.index, response.known_leader) == (800_000, True)
-        assert b"".join([part async for part in answer]) == b"".join(BIG)
+        assert b"".join([part async for part in result]) == b"".join(BIG)
         assert caller.asked == [request]
         await asyncio.wait(dialer.tasks)
 
@@ -195,7 +195,7 @@ def test_a_peer_that_goes_away_or_speaks_otherwise() -> None:
 @pytest.mark.parametrize(
     "sent", [b"", b"\xc1", b"\x81\xa2Op\xa1x", b"\x81\xa1a\xdb\xff\xff\xff\xff"]
 )
-def test_a_header_that_is_none_gets_an_answer(sent: bytes) -> None:
+def test_a_header_that_is_none_gets_a_response(sent: bytes) -> None:
     async def run() -> None:
         one, two = memory_pair()
         serving = asyncio.get_running_loop().create_task(serve(two, _Caller()))
@@ -221,13 +221,13 @@ def test_the_header_may_come_in_pieces_and_with_the_body() -> None:
             await one.write(bytes([byte]))
             await asyncio.sleep(0)
         await one.write_eof()
-        answer = b""
+        response = b""
         while part := await one.read():
-            answer += part
+            response += part
         await serving
-        _, end = unpack_first(answer)
-        assert decode(answer[:end], SnapshotResponse).index == 4
-        assert answer[end:] == b"".join(BIG)
+        _, end = unpack_first(response)
+        assert decode(response[:end], SnapshotResponse).index == 4
+        assert response[end:] == b"".join(BIG)
 
     asyncio.run(run())
 
@@ -256,8 +256,8 @@ def test_a_peer_that_takes_or_sends_nothing_holds_nothing(monkeypatch: pytest.Mo
         one, two = memory_pair()
         await one.write(encode(SnapshotRequest(op=SnapshotOp.RESTORE)) + b"some")
         await asyncio.wait_for(serve(two, Endless()), 10)
-        answer = await one.read()
-        assert "sent no bytes" in decode(answer, SnapshotResponse).error
+        response = await one.read()
+        assert "sent no bytes" in decode(response, SnapshotResponse).error
 
     virtual_time.run(run())
 

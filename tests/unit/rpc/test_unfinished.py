@@ -62,10 +62,10 @@ def test_a_call_larger_than_its_method_needs_is_answered_with_an_error() -> None
             body = b"\xdb" + (REQUEST_BYTES_MAX + 1).to_bytes(4, "big") + bytes(REQUEST_BYTES_MAX)
             stream.write_nowait(encode_request("Status.Leader", 7, body))
             decoder = response_decoder()
-            while (answer := decoder.next()) is None:
+            while (response := decoder.next()) is None:
                 decoder.feed(await stream.read())
-            assert answer.seq == 7
-            assert answer.error == "the request of Status.Leader is larger than 1048576 bytes"
+            assert response.seq == 7
+            assert response.error == "the request of Status.Leader is larger than 1048576 bytes"
             assert service.calls == []
             stream.abort()
 

@@ -1,4 +1,4 @@
-"""Many long answers do not break the connection that they share with other calls."""
+"""Many long responses do not break the connection that they share with other calls."""
 
 from __future__ import annotations
 

@@ -101,7 +101,7 @@ def test_a_read_takes_the_waiting_writes_along() -> None:
 
 
 @pytest.mark.parametrize(("kind", "is_answered"), [(yamux.PING, True), (yamux.DATA, False)])
-def test_a_frame_ends_the_wait_only_if_it_needs_an_answer(kind: int, is_answered: bool) -> None:
+def test_a_frame_ends_the_wait_only_if_it_needs_a_response(kind: int, is_answered: bool) -> None:
     async def scenario(link: Link) -> None:
         await link.write("KVS.Apply", 2)
         flags, stream_id = (yamux.SYN, 0) if is_answered else (0, link.ours.stream_id)

@@ -107,7 +107,7 @@ def test_data_on_an_abandoned_stream_of_the_peers_is_answered_with_a_reset() -> 
     assert len(server) == 0
 
 
-def test_an_answer_that_nobody_waits_for_is_dropped_whatever_its_size(
+def test_a_response_that_nobody_waits_for_is_dropped_whatever_its_size(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(session, "DROPPED_BYTES_MAX", 600_000)
@@ -202,7 +202,7 @@ def test_keepalive() -> None:
     assert client.handle_timer(71.0) == [SessionFailed("keepalive timeout")]
 
 
-def test_a_probe_shortens_a_ping_that_is_under_way() -> None:
+def test_a_probe_shortens_a_ping_that_is_in_flight() -> None:
     client, _ = pair()
     client.handle_timer(30.0)
     client.ping(31.0, timeout_s=3.0)

@@ -19,7 +19,7 @@ def test_an_hour_passes_at_once() -> None:
 
 
 def test_work_that_holds_the_loop_lets_no_timer_fire_early() -> None:
-    """On the real clock, the timer and the answer would be due together."""
+    """On the real clock, the timer and the response would be due together."""
     heard: list[str] = []
 
     async def main() -> None:

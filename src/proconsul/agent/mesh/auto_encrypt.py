@@ -112,13 +112,13 @@ class AutoEncrypt:
             log.error("no auto-encrypt server addresses available for use")
         for address in servers:
             try:
-                answer = await self._caller.call(
+                response = await self._caller.call(
                     Destination(datacenter, "", address),
                     "AutoEncrypt.Sign",
                     encode(request),
                     clock() + CALL_S,
                 )
-                return decode(answer, SignedResponse)
+                return decode(response, SignedResponse)
             except (ProconsulError, TimeoutError) as error:
                 log.error(
                     "AutoEncrypt.Sign RPC failed: addr=%s error=%s", host_port(address), error

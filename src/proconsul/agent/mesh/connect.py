@@ -29,7 +29,7 @@ class AuthorizeRequestError(ProconsulError):
 
 
 class AgentConnect:
-    """The mesh on this agent. `authorizer(token)` gives the rights of a token."""
+    """The mesh on this agent. `authorizer(token)` gives the permissions of a token."""
 
     def __init__(
         self,
@@ -62,20 +62,20 @@ class AgentConnect:
             allowed = True
         else:
             wanted = ACLAuthorizationRequest("service", request.service, "write")
-            answers = await self._rpc(
+            results = await self._rpc(
                 methods.ACL_AUTHORIZE,
                 RemoteACLAuthorizationRequest(
                     datacenter=request.datacenter, requests=[wanted], token=request.token
                 ),
             )
-            allowed = any(answer.allow for answer in answers or ())
+            allowed = any(result.allow for result in results or ())
         if not allowed:
             raise PermissionDeniedError
 
     async def authorize(
         self, target: str, client_uri: str, token: str
     ) -> tuple[bool, str, CacheMeta]:
-        """Returns whether the client may connect to `target`, the reason, and how fresh the answer is.
+        """Returns whether the client may connect to `target`, the reason, and how fresh the response is.
 
         Raises `AuthorizeRequestError`, `PermissionDeniedError`, and errors of the servers.
         """

@@ -2,7 +2,8 @@
 
 Follows agent/cache-types/connect_ca_leaf.go. The private key is made here and is not sent to the servers. A
 leaf is renewed when about half of its life is over. If its CA is no longer the active one, it is renewed
-within `SPREAD_S`, so that not all agents ask at once. If no trusted root leads to it, it is renewed at once.
+within `SPREAD_S`, so that not all agents ask concurrently. If no trusted root leads to it, it is renewed
+immediately.
 """
 
 from __future__ import annotations
@@ -166,7 +167,7 @@ class LeafManager:
         entry = self._entries.get(request)
         if entry is None:
             if len(self._entries) >= ENTRIES_MAX:
-                self._make_room()
+                self._evict()
             entry = self._entries[request] = _Entry(request, now)
             entry.keeping = self._scope.supervise("connect-leaf", partial(self._keep, entry))
             if self._following is None or self._following.done():
@@ -176,7 +177,7 @@ class LeafManager:
         entry.used_at = now
         return entry
 
-    def _make_room(self) -> None:
+    def _evict(self) -> None:
         """Forgets the least recently used entry that nobody waits for. Those without a leaf go first."""
         unused = [
             entry

@@ -69,7 +69,7 @@ class CentralConfig:
             return None
         service_id = service.id or service.service
         try:
-            answer = await self._caller(
+            response = await self._caller(
                 methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, self._request(service, token, 0)
             )
         except (ProconsulError, TimeoutError) as error:
@@ -77,7 +77,7 @@ class CentralConfig:
                 "could not retrieve initial service_defaults config for service "
                 f'"{service_id}": {error}'
             ) from error
-        return answer
+        return response
 
     def registered(
         self, service: NodeService, token: str, fetched: ServiceConfigResponse | None = None
@@ -136,7 +136,7 @@ class CentralConfig:
         while True:
             request = self._request(registered.service, registered.token, index)
             try:
-                answer = await self._caller(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, request)
+                response = await self._caller(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, request)
             except (ProconsulError, TimeoutError) as error:
                 text = str(error) or type(error).__name__
                 if text != complaint:
@@ -148,10 +148,10 @@ class CentralConfig:
                 continue
             backoff.reset()
             complaint = ""
-            index = answer.index
+            index = response.index
             before = merged(registered.service, self._defaults.get(service_id))
-            self._defaults[service_id] = answer
-            after = merged(registered.service, answer)
+            self._defaults[service_id] = response
+            after = merged(registered.service, response)
             if after != before:
                 self._changed(after, registered.token)
 

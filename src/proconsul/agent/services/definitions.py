@@ -28,7 +28,7 @@ class Defined(NamedTuple):
     """Its checks by ID, each with the way it is run."""
     token: str
     claims: list[Claim]
-    """The room that the service and its checks need."""
+    """The capacity that the service and its checks need."""
 
 
 def defined_by(definition: ServiceDefinition, settings: AgentSettings, *, local: bool) -> Defined:
@@ -36,7 +36,7 @@ def defined_by(definition: ServiceDefinition, settings: AgentSettings, *, local:
 
     `local` is True if the definition comes from the configuration and not over HTTP.
     """
-    service, token = completed(definition.service), definition.token
+    service, token = with_defaults(definition.service), definition.token
     checks, claims = {}, [service_claim(service, token)]
     for check_id, how in zip(check_ids(definition), definition.checks, strict=True):
         require_runnable(how, settings, local=local)
@@ -51,7 +51,7 @@ def service_id_of(definition: ServiceDefinition) -> str:
     return definition.service.id or definition.service.service
 
 
-def completed(service: NodeService) -> NodeService:
+def with_defaults(service: NodeService) -> NodeService:
     """The service with its ID, weights of 1, and tagged addresses if its address is an IP address."""
     tagged = dict(service.tagged_addresses or {})
     try:
@@ -135,7 +135,7 @@ def require_short_id(check_id: str) -> None:
         raise DefinitionError(problem)
 
 
-def require_room(service: NodeService, checks: int, token: str) -> None:
+def require_capacity(service: NodeService, checks: int, token: str) -> None:
     """Raises `DefinitionError` if this number of checks of the service would be too large together."""
     each = repeated_bytes(service) + len(token)
     if checks * each > CHECKS_BYTES_MAX:

@@ -1,5 +1,5 @@
-"""Registrations that HTTP clients ask for: the token's rights are checked, and the catalog has the change
-before the request is answered."""
+"""Registrations that HTTP clients ask for: the token's permissions are checked, and the catalog has the
+change before the request is answered."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class GuardedRegistrations:
     """Changes registrations for HTTP clients. All changes outlive a restart.
 
     Changes run one at a time. A token is resolved before its change is queued, so that other changes do not
-    wait for the servers. The rights are checked when the change runs, because an earlier change may have
+    wait for the servers. The permissions are checked when the change runs, because an earlier change may have
     registered something under the same ID.
     """
 
@@ -48,13 +48,13 @@ class GuardedRegistrations:
         """Register a service with its checks and its sidecar. Raises `ProconsulError`."""
         access, registrations = self._access, self._registrations
         definition = replace(definition, token=token or definition.token)
-        # This comes first, so that callers without the right cause no further work.
-        await access.vet_service(definition.token, definition.service)
+        # This comes first, so that callers without permission cause no further work.
+        await access.require_service_write(definition.token, definition.service)
 
         definitions = registrations.with_sidecar(definition, self._state.services)
         for each in definitions:
-            await access.vet_service(each.token, each.service, check_ids(each))
-            await access.vet_aliases(each.token, each.checks)
+            await access.require_service_write(each.token, each.service, check_ids(each))
+            await access.require_alias_read(each.token, each.checks)
             await self._check_gateway(each)
         defaults = {
             service_id_of(each): await registrations.central.fetch(each.service, each.token)
@@ -109,7 +109,7 @@ class GuardedRegistrations:
     async def add_check(self, definition: CheckDefinition, token: str) -> None:
         """Register a check. Raises `ProconsulError`."""
         check = definition.health_check(self._node)
-        await self._access.vet_aliases(token, (definition,))
+        await self._access.require_alias_read(token, (definition,))
         authorizer = await self._access.authorizer(token)
         self._access.authorize_check(authorizer, check)
 

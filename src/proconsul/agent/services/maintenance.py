@@ -22,7 +22,8 @@ _DEFAULT_REASON = (
     "This is a default message."
 )
 _SHORT_REASON_CHARS_MAX = 1024
-"""If its reason is no longer than this, maintenance begins even if the agent has no room for more checks."""
+"""If its reason is no longer than this, maintenance begins even if the agent has no capacity for more
+checks."""
 
 
 class Maintenance:

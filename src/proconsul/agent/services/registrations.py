@@ -24,14 +24,14 @@ from proconsul.agent.services.definitions import (
     Defined,
     check_spec,
     defined_by,
-    require_room,
+    require_capacity,
     require_runnable,
     require_short_id,
 )
 from proconsul.agent.services.in_order import InOrder
 from proconsul.agent.services.maintenance import Maintenance
 from proconsul.agent.services.persisted import Persisted, Registration
-from proconsul.agent.services.sidecars import expanded, sidecar_id
+from proconsul.agent.services.sidecars import expand_sidecar, sidecar_id
 from proconsul.agent.services.stored import LOCAL, StoredCheck, StoredReport, StoredService
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain.catalog import CRITICAL, PASSING, HealthCheck, NodeService
@@ -63,16 +63,16 @@ class Registrations:
         scope: TaskScope,
         rng: Rng,
         clock: Clock,
-        rights: ResolveAuthorizer,
+        resolve: ResolveAuthorizer,
     ) -> None:
-        """Checks run in `scope`. `rights` decides which services alias checks may follow."""
+        """Checks run in `scope`. `resolve` decides which services alias checks may follow."""
         self._settings, self._state, self._clock = settings, state, clock
         self._files = Persisted(settings.data_dir)
         self.in_order, self.flushed = InOrder(scope).run, self._files.flushed
         self.exposed = ExposedChecks(state, self._spec, settings.expose_ports)
         self._probes = Probes(settings.check_tls, settings.grpc_probe, self.exposed.routed)
         datacenter = settings.identity.datacenter
-        aliases = AliasChecks(datacenter, state, caller, tokens, self._result, rights)
+        aliases = AliasChecks(datacenter, state, caller, tokens, self._result, resolve)
         self.runner = CheckRunner(self._result, scope, rng, self._probes, aliases.follow)
         self.central = CentralConfig(
             datacenter,
@@ -113,7 +113,7 @@ class Registrations:
             require_short_id(max(each.checks, key=len, default=""))
             before = () if replace_existing_checks else self._state.checks_of(each.service.id)
             count = len(each.checks.keys() | {check.check_id for check in before})
-            require_room(each.service, count, each.token)
+            require_capacity(each.service, count, each.token)
         self._state.capacity.require(claim for each in made for claim in each.claims)
         await self._files.keep(lambda files: _keep(files, made))
         for each in made:
@@ -136,7 +136,7 @@ class Registrations:
         before = {check.check_id: check for check in self._state.checks_of(service.id)}
         self._state.add_service(self.central.registered(service, token, defaults), token)
         continued = [
-            _continued(self._reported(check, how), before.get(check_id))
+            _with_status_of(self._with_last_report(check, how), before.get(check_id))
             for check_id, (check, how) in checks.items()
         ]
         self._state.add_checks(continued, token, now=self._clock.monotonic())
@@ -157,7 +157,7 @@ class Registrations:
 
         Raises `ProconsulError`.
         """
-        return expanded(definition, known, self._settings.sidecar_ports)
+        return expand_sidecar(definition, known, self._settings.sidecar_ports)
 
     def remove_service(self, service_id: str) -> None:
         """Raises `UnknownIdError`."""
@@ -201,7 +201,7 @@ class Registrations:
         require_short_id(check.check_id)
         if (service := self._state.owner(check)) is not None:
             others = {other.check_id for other in self._state.checks_of(service.id)}
-            require_room(service, len(others | {check.check_id}), definition.token)
+            require_capacity(service, len(others | {check.check_id}), definition.token)
         self._state.capacity.require([check_claim(check, definition, definition.token, service)])
         await self._files.keep(lambda files: files.check(check, definition.how(), definition.token))
         self._run(check, definition, definition.token, local=False)
@@ -213,7 +213,9 @@ class Registrations:
         self._run(check, definition, definition.token, local=local)
 
     def _run(self, check: HealthCheck, how: CheckType, token: str, *, local: bool) -> None:
-        check = _continued(self._reported(check, how), self._state.check(check.check_id))
+        check = _with_status_of(
+            self._with_last_report(check, how), self._state.check(check.check_id)
+        )
         self._state.add_check(check, token, now=self._clock.monotonic())
         self._state.capacity.take(check_claim(check, how, token, self._state.owner(check)))
         self.runner.start(check_spec(check.check_id, how, token, self._settings, local=local))
@@ -243,7 +245,7 @@ class Registrations:
         expires = int(self._clock.wall() + spec.ttl_s)
         self._files.save_report(StoredReport(check_id, check.output, status, expires))
 
-    def _reported(self, check: HealthCheck, how: CheckType) -> HealthCheck:
+    def _with_last_report(self, check: HealthCheck, how: CheckType) -> HealthCheck:
         """The check with the status that it had before a restart."""
         report = self._files.report(check.check_id) if how.ttl_ns > 0 else None
         if report is None or report.expires <= self._clock.wall():
@@ -303,7 +305,7 @@ class Registrations:
             self._files.forget_check(check_id)
 
 
-def _continued(check: HealthCheck, old: HealthCheck | None) -> HealthCheck:
+def _with_status_of(check: HealthCheck, old: HealthCheck | None) -> HealthCheck:
     """The check with the status that it had before it was registered again."""
     if old is None:
         return check

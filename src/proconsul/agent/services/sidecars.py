@@ -26,7 +26,7 @@ def sidecar_id(service_id: str) -> str:
     return f"{service_id}-sidecar-proxy"
 
 
-def expanded(
+def expand_sidecar(
     definition: ServiceDefinition,
     known: Callable[[], Mapping[str, NodeService]],
     ports: tuple[int, int],

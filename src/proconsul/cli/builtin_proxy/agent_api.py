@@ -47,7 +47,7 @@ class AgentApi:
     async def follow(
         self, path: str, query: Query, changed: Callable[[Any], Awaitable[None]]
     ) -> None:
-        """Passes every answer of a blocking query to `changed`, until it is cancelled.
+        """Passes every response of a blocking query to `changed`, until it is cancelled.
 
         If the request or `changed` fails, that is logged and the query starts again.
         """
@@ -57,11 +57,11 @@ class AgentApi:
             request = partial(self._client.get_indexed, path, {**query, **position})
             try:
                 async with asyncio.timeout(2 * WAIT_S):
-                    answer, index = await self._threads.run(request)
-                if answer is None:
+                    response, index = await self._threads.run(request)
+                if response is None:
                     raise ApiError("the agent does not know it", 404)
-                await changed(answer)
-                after = {"index": index} if index else {"hash": answer.get("ContentHash", "")}
+                await changed(response)
+                after = {"index": index} if index else {"hash": response.get("ContentHash", "")}
                 position, pause_s = {"index": 1, "wait": f"{WAIT_S}s", **after}, PAUSE_S
             except (CommandError, ProconsulError, OSError) as error:
                 log.warning("cannot follow %s, trying again: %s", path, error)

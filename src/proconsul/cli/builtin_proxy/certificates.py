@@ -27,19 +27,19 @@ class Certificates:
         self._roots_pem = ""
         self._leaf: Mapping[str, Any] = {}
 
-    async def take_roots(self, answer: Mapping[str, Any]) -> None:
-        """Takes an answer of `/v1/agent/connect/ca/roots`."""
-        self.trust_domain = answer["TrustDomain"]
-        self._roots_pem = "\n".join(root["RootCert"] for root in answer["Roots"] or ())
+    async def take_roots(self, response: Mapping[str, Any]) -> None:
+        """Takes a response of `/v1/agent/connect/ca/roots`."""
+        self.trust_domain = response["TrustDomain"]
+        self._roots_pem = "\n".join(root["RootCert"] for root in response["Roots"] or ())
         self._renew()
 
-    async def take_leaf(self, answer: Mapping[str, Any]) -> None:
-        """Takes an answer of `/v1/agent/connect/ca/leaf/:service`."""
-        if answer != self._leaf:
+    async def take_leaf(self, response: Mapping[str, Any]) -> None:
+        """Takes a response of `/v1/agent/connect/ca/leaf/:service`."""
+        if response != self._leaf:
             log.info(
-                "new certificate: uri=%s until=%s", answer["ServiceURI"], answer["ValidBefore"]
+                "new certificate: uri=%s until=%s", response["ServiceURI"], response["ValidBefore"]
             )
-        self._leaf = answer
+        self._leaf = response
         self._renew()
 
     def _renew(self) -> None:

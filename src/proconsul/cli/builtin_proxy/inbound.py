@@ -48,10 +48,10 @@ class InboundListener:
         self._sources: dict[asyncio.Task[Any], str] = {}
         self.ready = asyncio.Event()
 
-    async def take_intentions(self, answer: Mapping[str, Any]) -> None:
-        """Takes an answer of `/v1/connect/intentions/match`, which is in the order of precedence."""
+    async def take_intentions(self, response: Mapping[str, Any]) -> None:
+        """Takes a response of `/v1/connect/intentions/match`, which is in the order of precedence."""
         allowed: dict[str, bool] = {}
-        for row in answer.get(self._service) or ():
+        for row in response.get(self._service) or ():
             intention = convert({key: row[key] for key in row.keys() - _BINARY_FIELDS}, Intention)
             decision = decides(intention, DEFAULT_NAMESPACE, intention.source_name)
             if WILDCARD not in allowed and decision is not None:
@@ -96,9 +96,9 @@ class InboundListener:
         """The token may not read the agent's default policy, so this asks about a made-up caller."""
         caller = SpiffeServiceId("any.consul", DEFAULT_NAMESPACE, "any", str(uuid.uuid4()))
         body = json.dumps({"Target": self._service, "ClientCertURI": caller.uri}).encode()
-        answer = json.loads(
+        response = json.loads(
             await self._agent.call(lambda client: client.post("/v1/agent/connect/authorize", body))
         )
-        if answer["Reason"].startswith("Matched"):
+        if response["Reason"].startswith("Matched"):
             raise ProconsulError("an intention for all sources has just changed")
-        return bool(answer["Authorized"])
+        return bool(response["Authorized"])

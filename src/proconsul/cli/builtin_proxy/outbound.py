@@ -57,7 +57,7 @@ class Outbound:
             self._instances = await self._agent.call(self._look_up)
         except ApiError as error:
             log.warning("cannot look up %s: %s", name, error)
-            if error.status in (403, 404):  # otherwise the last answer is used
+            if error.status in (403, 404):  # otherwise the last response is used
                 self._instances = []
         if not self._instances:
             log.error("no healthy instances found that the token may read: upstream=%s", name)
@@ -75,8 +75,8 @@ class Outbound:
         name, datacenter = self._config.name, self._config.datacenter
         query = {"stale": ""} | ({"dc": datacenter} if datacenter else {})
         if self._config.kind == PREPARED_QUERY:
-            answer = client.get(f"/v1/query/{name}/execute", query | {"connect": "true"})
-            name, rows = answer["Service"], answer["Nodes"]
+            response = client.get(f"/v1/query/{name}/execute", query | {"connect": "true"})
+            name, rows = response["Service"], response["Nodes"]
         else:
             rows = client.get(f"/v1/health/connect/{name}", query | {"passing": "1"})
         return [_instance(name, row) for row in rows or ()]

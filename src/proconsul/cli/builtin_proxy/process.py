@@ -108,9 +108,9 @@ def _push_metrics(config: ProxyConfig, metrics: Metrics, scope: TaskScope) -> No
 async def _serve_profiles(address: Address) -> None:
     profiler = Profiler()
 
-    async def answer(request: Request) -> Response:
+    async def handle(request: Request) -> Response:
         path, _, query = request.target.decode("latin-1").partition("?")
         name, options = path.removeprefix("/debug/pprof").strip("/"), dict(parse_qsl(query))
         return await profiler.serve(name, lambda key: options.get(key, ""))
 
-    await HttpServer(answer).listen_tcp(address[0] or ANY_ADDRESS, address[1])
+    await HttpServer(handle).listen_tcp(address[0] or ANY_ADDRESS, address[1])

@@ -101,9 +101,9 @@ def _run(flags: Parsed) -> int:
 
 
 def _from_agent(flags: Parsed, client: Client) -> ProxyConfig:
-    patience = StartupRetry(flags["wait"], permissions_may_come=True)
-    proxy_id = flags["proxy-id"] or sidecar_id(client, patience, flags["sidecar-for"])
-    service = registration(client, patience, proxy_id)
+    retry = StartupRetry(flags["wait"], permissions_may_come=True)
+    proxy_id = flags["proxy-id"] or sidecar_id(client, retry, flags["sidecar-for"])
+    service = registration(client, retry, proxy_id)
     if service["Kind"] != SIDECAR_KIND:
         raise CommandError(f"{proxy_id} is a gateway: run it with `connect envoy`")
     return from_registration(service)

@@ -151,7 +151,7 @@ class _Envoy:
 
     def __init__(self, parsed: Parsed, agent: Client) -> None:
         self._flags, self._agent = parsed, agent
-        self._patience = StartupRetry(parsed["wait"], permissions_may_come=True)
+        self._retry = StartupRetry(parsed["wait"], permissions_may_come=True)
         self._gateway = str(parsed["gateway"])
         self._service = str(parsed["service"])
         self._proxy_id = str(parsed["proxy-id"])
@@ -165,7 +165,7 @@ class _Envoy:
             self._register(kind)
         service: dict[str, Any] = {"Kind": kind or SIDECAR_KIND}
         if not self._flags["no-central-config"]:
-            service = registration(self._agent, self._patience, self._proxy_id)
+            service = registration(self._agent, self._retry, self._proxy_id)
         text = json.dumps(self._document(service.get("Proxy") or {}), indent=2)
         if not self._flags["bootstrap"]:
             given = self._flags.args
@@ -195,14 +195,14 @@ class _Envoy:
     def _find_proxy(self, kind: str) -> str:
         """Returns the ID of the proxy if -proxy-id does not give it."""
         if self._flags["sidecar-for"]:
-            return sidecar_id(self._agent, self._patience, self._flags["sidecar-for"])
+            return sidecar_id(self._agent, self._retry, self._flags["sidecar-for"])
         if not kind:
             raise CommandError(
                 "No proxy ID specified. One of -proxy-id, -sidecar-for, or -gateway is required"
             )
         if self._flags["register"]:
             return self._service
-        gateway = only_gateway(self._agent, self._patience, kind)
+        gateway = only_gateway(self._agent, self._retry, kind)
         self._service = str(gateway["Service"])
         return str(gateway["ID"])
 
@@ -229,7 +229,7 @@ class _Envoy:
             },
         }
         try:
-            self._patience.call(lambda: self._agent.put_json("/v1/agent/service/register", service))
+            self._retry.call(lambda: self._agent.put_json("/v1/agent/service/register", service))
         except ApiError as error:
             raise CommandError(f'Error registering service "{self._service}": {error}') from error
         # With -bootstrap, standard output must contain nothing else.

@@ -107,7 +107,7 @@ class _Stream(Struct):
     fin_received: bool = False
     abandoned: bool = False
     """True if we closed the stream for reading, too. Further data on the peer's streams cause a reset. On our
-    own streams, they are an answer that nobody awaits, and are dropped, because Consul's servers log
+    own streams, they are a response that nobody awaits, and are dropped, because Consul's servers log
     resets."""
     dropped: int = 0
     """The number of dropped bytes, at most `DROPPED_BYTES_MAX`."""
@@ -227,7 +227,7 @@ class SessionCore:
             stream.abandoned = True
 
     def reset(self, stream_id: int) -> None:
-        """Resets the stream at once."""
+        """Resets the stream immediately."""
         if stream_id in self._streams and self.failure is None:
             self._frame(wire.WINDOW_UPDATE, wire.RST, stream_id, 0)
             self._forget(stream_id)
@@ -293,7 +293,7 @@ class SessionCore:
         return bool(self._out)
 
     @property
-    def output_pieces(self) -> int:
+    def output_chunks(self) -> int:
         """The number of headers and bodies that `take_output` would return."""
         return len(self._out)
 

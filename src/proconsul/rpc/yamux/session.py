@@ -145,7 +145,7 @@ class YamuxSession:
         await self.lower.aclose()
 
     def abort(self) -> None:
-        """Drops the session and its connection at once."""
+        """Drops the session and its connection immediately."""
         self._handle(self.core.connection_lost("session shutdown"))
         self.lower.abort()
 
@@ -157,15 +157,15 @@ class YamuxSession:
     # -- Receiver, called by the stream below
 
     def data_received(self, data: bytes) -> None:
-        corked_pieces = self.core.output_pieces if self._is_corked else 0
+        corked_chunks = self.core.output_chunks if self._is_corked else 0
         events = self.core.receive(data, self._loop.time())
         if events:
             self._handle(events)
-        if self.core.output_pieces > corked_pieces:
+        if self.core.output_chunks > corked_chunks:
             self.flush()
         if self.core.behind and not self._catching_up:
             self._catching_up = True
-            self._pace()
+            self._apply_backpressure()
             running_scheduler().defer(self._catch_up, "yamux")
 
     def eof_received(self) -> None:
@@ -212,7 +212,7 @@ class YamuxSession:
             self.abort()
 
     def flush_soon(self) -> None:
-        """Flushes at the end of this turn of the loop, together with what is written until then."""
+        """Flushes at the end of this loop iteration, together with what is written until then."""
         self._is_corked = False
         if not self._flush_scheduled:
             self._flush_scheduled = True
@@ -245,10 +245,10 @@ class YamuxSession:
             self.abort()
         elif self._busy > self._budget.busy and not self._overloaded:
             self._overloaded = True
-            self._pace()
+            self._apply_backpressure()
         elif self._overloaded and self._busy <= self._budget.busy // 2:
             self._overloaded = False
-            self._pace()
+            self._apply_backpressure()
 
     def forget(self, stream_id: int) -> None:
         """Forgets a stream that has been closed on our side."""
@@ -259,7 +259,7 @@ class YamuxSession:
     # -- inner workings
 
     async def _relieve(self) -> None:
-        """Lets the waiting streams send, one in each turn of the loop. Ends with the connection."""
+        """Lets the waiting streams send, one in each loop iteration. Ends with the connection."""
         with suppress(StreamError):
             while self._held_back:
                 self.flush()
@@ -274,13 +274,13 @@ class YamuxSession:
                 await asyncio.sleep(0)
 
     def _catch_up(self) -> None:
-        """Handles frames that were left over, since each turn of the loop handles a limited number."""
+        """Handles frames that were left over, since each loop iteration handles a limited number."""
         self._catching_up = False
         if not self.closed:
             self.data_received(b"")
-            self._pace()
+            self._apply_backpressure()
 
-    def _pace(self) -> None:
+    def _apply_backpressure(self) -> None:
         """Pauses reading from the connection while the session cannot keep up."""
         pause = self._overloaded or self._catching_up
         if pause != self._reading_paused:

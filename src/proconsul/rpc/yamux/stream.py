@@ -226,9 +226,9 @@ class YamuxStream:
 
 
 def write_message(stream: PushStream, method: str, message: bytes) -> None:
-    """Writes a request for `method`, or its answer. Raises `StreamError`.
+    """Writes a request for `method`, or its response. Raises `StreamError`.
 
-    Requests and answers of `WRITES` are corked, so that they travel in groups. Other calls never wait.
+    Requests and responses of `WRITES` are corked, so that they travel in groups. Other calls never wait.
     """
     if method in WRITES and isinstance(stream, YamuxStream):
         stream.write_nowait(message, corked=True)

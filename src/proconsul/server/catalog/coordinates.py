@@ -122,7 +122,7 @@ class Coordinates:
         )
 
     def endpoints(self) -> list[Endpoint]:
-        """All of `VivaldiCoordinate`."""
+        """All of `Coordinate`."""
         return [
             Endpoint(methods.COORDINATE_UPDATE, Cost.WRITE, self.update),
             Endpoint(methods.COORDINATE_LIST_NODES, Cost.ROWS, self.list_nodes),

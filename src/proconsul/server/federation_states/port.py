@@ -35,8 +35,8 @@ from proconsul.util.defaults import STATUS_S
 from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
+    from proconsul.federation.dialer import TlsConnect
     from proconsul.federation.status import WanServer
-    from proconsul.federation.status_probe import TlsConnect
     from proconsul.rpc.dialer import Dialer
 
 

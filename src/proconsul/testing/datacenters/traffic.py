@@ -64,10 +64,10 @@ class Traffic:
                     data += chunk
                     if len(data) > RESPONSE_BYTES_MAX:
                         raise OSError(f"{host.name}: the answer to {path} is too large")
-        return _parsed(host, data)
+        return _parse(host, data)
 
 
-def _parsed(host: Host, data: bytes) -> AgentResponse:
+def _parse(host: Host, data: bytes) -> AgentResponse:
     head, found, body = data.partition(b"\r\n\r\n")
     first, *lines = head.decode("latin-1").split("\r\n")
     fields = (line.partition(":") for line in lines)

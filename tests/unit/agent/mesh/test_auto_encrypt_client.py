@@ -123,15 +123,15 @@ def test_it_is_renewed_and_got_anew_once_it_expired(monkeypatch: pytest.MonkeyPa
                 seeded.append(cert.modify_index)
 
             async def get(self, _request: LeafRequest, index: int, _wait: float) -> CachedLeaf:
-                answer = answers.pop(0)
-                if answer is None:
+                response = answers.pop(0)
+                if response is None:
                     await asyncio.sleep(60)
-                if isinstance(answer, Exception):
+                if isinstance(response, Exception):
                     expired.set()
-                    raise answer
+                    raise response
                 assert index == seeded[0]
                 return CachedLeaf(SimpleNamespace(  # type: ignore[arg-type]
-                    modify_index=answer.modify_index, cert_pem=first,
+                    modify_index=response.modify_index, cert_pem=first,
                     private_key_pem=tls.auto.key_pem,
                 ), hit=False, age_s=0)  # fmt: skip
 

@@ -75,9 +75,9 @@ class Agent:
                 raise self.failure
             return await self._endpoint.sign(request, Call(AllowAll(), None))
         while True:
-            answer = await self.primary.roots(request)
-            if answer.index > request.min_query_index:
-                return answer
+            response = await self.primary.roots(request)
+            if response.index > request.min_query_index:
+                return response
             changed = asyncio.Event()
             _, _, watch = self.primary.store.connect.roots_and_config()
             watch.add(changed.set)
@@ -258,7 +258,7 @@ def test_a_refusal_keeps_the_present_one(monkeypatch: pytest.MonkeyPatch) -> Non
     _run(test)
 
 
-def test_without_rights_there_is_none() -> None:
+def test_without_permissions_there_is_none() -> None:
     async def test(agent: Agent) -> None:
         agent.failure = ProconsulError("Permission denied")
         for _ in range(2):

@@ -68,7 +68,7 @@ def test_without_defaults_nothing_changes() -> None:
 
 
 class Servers:
-    """Answers as the servers would, and lets the test change the answer."""
+    """Answers as the servers would, and lets the test change the response."""
 
     def __init__(self) -> None:
         self.answer = DEFAULTS

@@ -103,7 +103,7 @@ def test_a_failure_passes_through_a_chain_of_aliases() -> None:
     ("token", "local", "shown"),
     [("narrow", False, False), ("wide", False, True), ("narrow", True, True)],
 )
-def test_an_alias_shows_a_later_service_only_with_the_right_to_read_it(
+def test_an_alias_shows_a_later_service_only_with_permission_to_read_it(
     token: str, local: bool, shown: bool
 ) -> None:
     async def test(registrations: Registrations, state: LocalState) -> None:
@@ -124,7 +124,7 @@ def test_an_alias_shows_a_later_service_only_with_the_right_to_read_it(
     ("token", "local", "shown"),
     [("narrow", False, False), ("wide", False, True), ("narrow", True, True)],
 )
-def test_an_alias_fails_with_its_node_but_quotes_it_only_with_the_right_to_read_it(
+def test_an_alias_fails_with_its_node_but_quotes_it_only_with_permission_to_read_it(
     token: str, local: bool, shown: bool
 ) -> None:
     async def test(registrations: Registrations, state: LocalState) -> None:

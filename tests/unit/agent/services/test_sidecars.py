@@ -17,7 +17,7 @@ PORTS = (21000, 21001)
 def expanded(
     given: ServiceDefinition, known: dict[str, NodeService], ports: tuple[int, int]
 ) -> list[ServiceDefinition]:
-    return sidecars.expanded(given, lambda: known, ports)
+    return sidecars.expand_sidecar(given, lambda: known, ports)
 
 
 def definition(sidecar: dict[str, Any] | None, **fields: Any) -> ServiceDefinition:

@@ -38,7 +38,7 @@ class Agent(FakeAgent):
 
     def hear(self, name: str, number: int) -> None:
         event = FiredEvent(IDS[number], name, version=1)
-        self.events.heard(GossipEvent(number, f"consul:event:{name}", encode_event(event), False))
+        self.events.receive(GossipEvent(number, f"consul:event:{name}", encode_event(event), False))
 
 
 class NoEvents(AllowAll):

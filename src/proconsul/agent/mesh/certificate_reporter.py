@@ -29,14 +29,14 @@ class CertificateReporter:
         self._leaves, self._scope = leaves, scope
         self._lock, self._waiting = asyncio.Lock(), 0
 
-    def heard(self, query: QueryEvent) -> None:
+    def handle_query(self, query: QueryEvent) -> None:
         """Answers the query in a task, if it asks for certificates."""
         is_ours = query.name == held.QUERY and len(query.payload) == 1
         if is_ours and self._waiting < WAITING_MAX and not self._scope.closed:
             self._waiting += 1
-            _ = self._scope.spawn("certificates-query", self._answer(query))
+            _ = self._scope.spawn("certificates-query", self._respond(query))
 
-    async def _answer(self, query: QueryEvent) -> None:
+    async def _respond(self, query: QueryEvent) -> None:
         try:
             async with self._lock:
                 loaded, leaves = self._loaded(), self._leaves.of_services()
