@@ -12,15 +12,15 @@ import logging
 import socket
 import struct
 import sys
-import time
-from collections import Counter, OrderedDict, deque
+from collections import Counter
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any, cast
 
 from typing_extensions import override
 
 from proconsul.runtime.clients import client
-from proconsul.runtime.scheduler import SLICE_S, running_scheduler, throttle
+from proconsul.runtime.scheduler import running_scheduler, throttle
 from proconsul.runtime.scope import TaskScope
 
 log = logging.getLogger("proconsul.dns")
@@ -119,23 +119,20 @@ class _Datagrams:
             raise
         self._buffer = bytearray(MESSAGE_BYTES_MAX)
         self._view = memoryview(self._buffer)
-        self._queues: OrderedDict[str, deque[tuple[bytes, Any, Any]]] = OrderedDict()
-        """Queued datagrams, by client. The client that has waited longest is first."""
+        self._scheduler = running_scheduler()
         self._queued_bytes = 0
         self._loop.add_reader(sock.fileno(), self._readable)
 
     def close(self) -> None:
         self._loop.remove_reader(self._socket.fileno())
         self._socket.close()
-        self._queues.clear()
 
     def _readable(self) -> None:
         """Answers datagrams for a slice of time, and queues further ones by client.
 
         If they stayed in the socket's buffer, the questions of other clients would wait behind a flood.
         """
-        until = time.perf_counter() + SLICE_S
-        for count in range(BATCH):
+        for _ in range(BATCH):
             try:
                 if self._by_address:
                     size, ancillary, _, peer = self._socket.recvmsg_into(
@@ -149,7 +146,7 @@ class _Datagrams:
             except OSError as error:  # the failure of an earlier answer, reported late
                 log.debug("receiving datagrams: %s", error)
                 return
-            if self._queues or (count and time.perf_counter() > until):
+            if self._queued_bytes or not self._scheduler.has_time():
                 self._queue(bytes(self._view[:size]), peer, ancillary)
             else:
                 self._answer(bytes(self._view[:size]), peer, ancillary)
@@ -158,29 +155,19 @@ class _Datagrams:
         size = len(data) + _DATAGRAM_BYTES
         if (
             self._queued_bytes + size > QUEUED_BYTES_MAX
-            or len(self._queues.get(peer[0], ())) >= QUEUED_PER_CLIENT_MAX
+            or self._scheduler.queued((self, peer[0])) >= QUEUED_PER_CLIENT_MAX
         ):
             self._owner.dropped += 1
             return
-        if not self._queues:
-            self._loop.call_soon(self._answer_queued)
-        self._queues.setdefault(peer[0], deque()).append((data, peer, ancillary))
         self._queued_bytes += size
+        self._scheduler.defer(partial(self._answer_queued, data, peer, ancillary), (self, peer[0]))
 
-    def _answer_queued(self) -> None:
-        """Answers queued datagrams for a slice of time. Clients are served round-robin."""
-        until = time.perf_counter() + SLICE_S
-        try:
-            while self._queues and time.perf_counter() < until:
-                host, queue = self._queues.popitem(last=False)
-                data, peer, ancillary = queue.popleft()
-                self._queued_bytes -= len(data) + _DATAGRAM_BYTES
-                if queue:
-                    self._queues[host] = queue
-                self._answer(data, peer, ancillary)
-        finally:
-            if self._queues:
-                self._loop.call_soon(self._answer_queued)
+    def _answer_queued(
+        self, data: bytes, peer: Any, ancillary: list[tuple[int, int, bytes]]
+    ) -> None:
+        self._queued_bytes -= len(data) + _DATAGRAM_BYTES
+        if self._socket.fileno() >= 0:
+            self._answer(data, peer, ancillary)
 
     def _answer(self, data: bytes, peer: Any, ancillary: list[tuple[int, int, bytes]]) -> None:
         owner, client_host = self._owner, plain_address(peer[0])

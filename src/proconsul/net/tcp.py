@@ -12,16 +12,11 @@ from typing import cast
 
 from typing_extensions import override
 
+from proconsul.net.backlog import SHORT_READ_BYTES, Backlog, Chunker, read_buffer
 from proconsul.net.buffer import ReceiveBuffer, StreamError, WaiterSet
-from proconsul.net.intake import (
-    SHORT_READ_BYTES,
-    Backlog,
-    Chunker,
-    Intake,
-    running_intake,
-)
 from proconsul.net.stream import PeerInfo, Receiver
 from proconsul.runtime.loops import EventLoop
+from proconsul.runtime.scheduler import Scheduler, running_scheduler
 from proconsul.util.address import HOST_CHARS_MAX, host_port, is_resolvable
 
 READ_HIGH_WATER = 256 * 1024
@@ -44,8 +39,8 @@ class ConnectError(StreamError):
 class TcpStream(asyncio.BufferedProtocol):
     """A TCP connection as a `PushStream`. `connect` and `tcp_server.TcpServer` create it.
 
-    The first methods are those of `asyncio.BufferedProtocol`, which the event loop calls. Received bytes pass
-    through the loop's `Intake` before they reach the receiver or the buffer.
+    The first methods are those of `asyncio.BufferedProtocol`, which the event loop calls. Received bytes wait
+    for the scheduler before they reach the receiver or the buffer.
     """
 
     def __init__(self, on_connect: Callable[[TcpStream], None] | None = None) -> None:
@@ -55,7 +50,7 @@ class TcpStream(asyncio.BufferedProtocol):
         self._buffer = ReceiveBuffer(self._consumed)
         self._receiver: Receiver | None = None
         self._chunker: Chunker | None = None
-        self._intake: Intake | None = None
+        self._scheduler: Scheduler | None = None
         """None while the stream belongs to no event loop."""
         self._context: Context
         """Bytes that have waited are handled in it, and not in the context of another connection."""
@@ -77,7 +72,8 @@ class TcpStream(asyncio.BufferedProtocol):
     @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
-        self._intake, self._context = running_intake(), copy_context()
+        self._scheduler, self._context = running_scheduler(), copy_context()
+        self._read_buffer = read_buffer()
         name = transport.get_extra_info("peername")
         self._peer = PeerInfo((str(name[0]), int(name[1])) if name else ("", 0))
         if (sock := transport.get_extra_info("socket")) is not None:
@@ -87,21 +83,14 @@ class TcpStream(asyncio.BufferedProtocol):
 
     @override
     def get_buffer(self, _size_hint: int, /) -> memoryview:
-        intake = self._intake
-        assert intake is not None
-        has_time = intake.left_s > 0 and not self._is_queued
-        return intake.buffer if has_time else intake.buffer[:SHORT_READ_BYTES]
+        return self._read_buffer if self._has_time() else self._read_buffer[:SHORT_READ_BYTES]
 
     @override
     def buffer_updated(self, nbytes: int) -> None:
-        intake = self._intake
-        assert intake is not None
         self.bytes_received += nbytes
-        data = intake.buffer[:nbytes].tobytes()
-        if self._receiver is None and intake.left_s > 0 and not self._is_throttled:
-            began = intake.clock()
+        data = self._read_buffer[:nbytes].tobytes()
+        if self._receiver is None and not self._is_throttled and self._has_time():
             self._pass_on(data)  # the buffer needs no chunks
-            intake.spend(began, intake.clock(), nbytes)
             return
         self._backlog.append(data)
         self._deliver()
@@ -114,20 +103,12 @@ class TcpStream(asyncio.BufferedProtocol):
 
     @override
     def connection_lost(self, exc: Exception | None) -> None:
-        intake, self._intake, self._lost = self._intake, None, True
+        scheduler, self._scheduler, self._lost = self._scheduler, None, True
         self._end = f"connection to {self._name} lost: {exc}" if exc else "stream is closed"
-        if exc is None or intake is None:
+        if exc is None or scheduler is None or scheduler.has_time():
             self._report_end()
-        elif intake.left_s > 0:
-            self._report_reset(intake)
         else:  # peers can reset thousands of connections at the same moment
-            report = partial(self._context.run, self._report_reset, intake)
-            intake.later(self._peer.address[0], report)
-
-    def _report_reset(self, intake: Intake) -> None:
-        began = intake.clock()
-        self._report_end()
-        intake.spend(began, intake.clock(), 0)
+            scheduler.defer(partial(self._context.run, self._report_end), self._flow)
 
     def _report_end(self) -> None:
         """Reports a lost connection to everything that uses it, unless that has been done."""
@@ -178,7 +159,7 @@ class TcpStream(asyncio.BufferedProtocol):
         transport.pause_reading()
         # The transport closes its descriptor, and the connection continues with the copy.
         sock = socket.socket(fileno=os.dup(transport.get_extra_info("socket").fileno()))
-        self._transport = self._on_connect = self._intake = None
+        self._transport = self._on_connect = self._scheduler = None
         self._is_queued = False
         transport.set_protocol(asyncio.Protocol())
         transport.abort()
@@ -317,21 +298,23 @@ class TcpStream(asyncio.BufferedProtocol):
     def _name(self) -> str:
         return host_port(self._peer.address)
 
-    def _deliver(self) -> None:
-        """Passes on the backlog as far as the intake has time, and then the end of the stream."""
-        intake, backlog = self._intake, self._backlog
-        if intake is None:
-            return
+    @property
+    def _flow(self) -> tuple[str, str]:
+        return "tcp", self._peer.address[0]
+
+    def _has_time(self) -> bool:
+        return self._scheduler is not None and not self._is_queued and self._scheduler.has_time()
+
+    def _deliver(self, *, has_waited: bool = False) -> None:
+        """Passes on the backlog as far as the scheduler has time, and then the end of the stream."""
+        backlog = self._backlog
         if self._closing:
             backlog.take(None)
-        if not self._is_queued and intake.left_s > 0:
-            size, began = backlog.size, intake.clock()
-            until = began + intake.left_s
-            now = began
-            while backlog.size and now < until and not (self._read_paused or self._closing):
+        if has_waited or self._has_time():
+            while backlog.size and not (self._read_paused or self._closing):
                 self._pass_on(backlog.take(self._chunker))
-                now = intake.clock()
-            intake.spend(began, now, size - backlog.size)
+                if backlog.size and not self._has_time():
+                    break
             if self._eof_waits and not backlog.size and not self._read_paused:
                 self._pass_on_eof()
         if backlog.size or self._eof_waits or self._is_throttled:
@@ -354,8 +337,8 @@ class TcpStream(asyncio.BufferedProtocol):
 
     def _apply_backpressure(self) -> None:
         """Applies backpressure: schedules any backlog, and pauses reading so that no reset overtakes it."""
-        transport, intake, size = self._transport, self._intake, self._backlog.size
-        if transport is None or intake is None or transport.is_closing():
+        transport, scheduler, size = self._transport, self._scheduler, self._backlog.size
+        if transport is None or scheduler is None or transport.is_closing():
             return
         was_throttled = self._is_throttled
         self._is_throttled = self._read_paused or size > 0
@@ -366,14 +349,14 @@ class TcpStream(asyncio.BufferedProtocol):
         has_work = not self._read_paused and (size > 0 or self._eof_waits)
         if has_work and not self._is_queued:
             self._is_queued = True
-            intake.later(self._peer.address[0], partial(self._context.run, self._continue, intake))
+            scheduler.defer(partial(self._context.run, self._continue, scheduler), self._flow)
 
-    def _continue(self, intake: Intake) -> None:
-        if intake is not self._intake:  # the stream has ended, or moved to another loop
+    def _continue(self, scheduler: Scheduler) -> None:
+        if scheduler is not self._scheduler:  # the stream has ended, or moved to another loop
             return
         self._is_queued = False
         try:
-            self._deliver()
+            self._deliver(has_waited=True)
         except Exception:
             self.abort()  # as the event loop does after an error in `data_received`
             raise

@@ -1,7 +1,7 @@
 """TLS on any `PushStream`, with `ssl.SSLObject` and two memory BIOs.
 
 The TLS of asyncio and uvloop cannot close only one side, which the snapshot RPC needs. Here, `write_eof`
-sends close_notify, and reading continues. Records are decrypted one at a time, when `net.intake` has
+sends close_notify, and reading continues. Records are decrypted one at a time, when the scheduler has
 time. OpenSSL verifies the certificate chain, and `client_handshake` the peer's name, before any application
 data.
 """

@@ -114,9 +114,8 @@ class Encoder:
         with suppress(BusyError), Account(self._encoding) as account:
             return await queue_steps(_collect(encode(), account))
         async with self._slots.slot():
-            client.set(
-                (Encoder, client.get())
-            )  # its own flow, or it would starve the client's other work
+            # It gets a flow of its own, or it would starve the client's other work.
+            client.set((Encoder, client.get()))
             return await queue_steps(_collect(encode(), None))
 
     def _store(self, key: Hashable, entry: _Entry, size: int) -> None:

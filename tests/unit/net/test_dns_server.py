@@ -7,7 +7,6 @@ import socket
 import sys
 import time
 from collections.abc import Awaitable, Callable
-from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
@@ -17,7 +16,7 @@ import uvloop
 from proconsul.net import dns_server
 from proconsul.net.dns_exchange import exchange
 from proconsul.net.dns_server import DnsListener
-from proconsul.runtime.scheduler import SLICE_S
+from proconsul.runtime.scheduler import SLICE_S, running_scheduler
 from proconsul.testing.waiting import until
 
 QUESTION = b"\x12\x34" + bytes(10) + b"question"
@@ -254,16 +253,14 @@ def test_one_client_cannot_have_all_questions_wait(monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="127.0.0.0/8")
-def test_a_question_overtakes_the_flood_of_another_client(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_question_overtakes_the_flood_of_another_client() -> None:
     askers: list[str] = []
-    monkeypatch.setattr(
-        dns_server, "time", SimpleNamespace(perf_counter=lambda: float(len(askers)))
-    )
 
     def handler(_data: bytes, source: str, _tcp: bool) -> None:
-        askers.append(source)  # by the clock above, this takes longer than a slice
+        askers.append(source)  # by the clock below, this takes longer than a slice
 
     async def client(port: int, _listener: DnsListener) -> None:
+        running_scheduler().clock = lambda: len(askers)
         for host, count in (("127.0.0.66", 100), ("127.0.0.1", 1)):
             with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
                 sock.bind((host, 0))

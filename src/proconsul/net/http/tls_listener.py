@@ -2,7 +2,7 @@
 
 It does not use the event loop's own TLS, which decrypts everything that a socket has before any other work
 runs. One client could block the loop for seconds with tiny records, or with many handshakes. `TlsStream` gets
-its bytes one record at a time (`net.intake`).
+its bytes one record at a time (`net.backlog`).
 """
 
 from __future__ import annotations

@@ -17,12 +17,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 from typing_extensions import override
 
-from proconsul.net.intake import QUIET_S, SLICE_S, Backlog, Intake, running_intake
+from proconsul.net.backlog import Backlog
 from proconsul.net.stream import StreamError, memory_pair
 from proconsul.net.tcp import TcpStream, connect
 from proconsul.net.tcp_server import TcpServer
 from proconsul.net.tls import TlsStream
 from proconsul.runtime.clients import client as current_client
+from proconsul.runtime.scheduler import running_scheduler
 from proconsul.testing.waiting import until
 
 
@@ -30,19 +31,19 @@ def test_a_host_that_begins_to_wait_overtakes_those_that_send_all_the_time() -> 
     order: list[str] = []
 
     async def run() -> None:
-        intake = Intake()
+        scheduler = running_scheduler()
+        scheduler.clock = lambda: len(order)
 
         def serve(host: str) -> None:
             order.append(host)
-            intake.spend(0.0, SLICE_S, 0)
 
         for host in [f"busy{number}" for number in range(20)] * 5:
-            intake.later(host, partial(serve, host))
+            scheduler.defer(partial(serve, host), host)
         while len(order) < 45:  # noqa: ASYNC110 - one is served in each turn
             await asyncio.sleep(0)
         order.clear()
-        intake.later("honest", partial(serve, "honest"))
-        await until(lambda: not intake._waiting)
+        scheduler.defer(partial(serve, "honest"), "honest")
+        await until(lambda: not scheduler._flows)
 
     asyncio.run(run())
     assert order.index("honest") <= 1
@@ -91,7 +92,7 @@ class SlowReceiver:
     def data_received(self, data: bytes) -> None:
         self.received.append(data)
         self.clients.add(current_client.get())
-        self.now += SLICE_S
+        self.now += 1.0
 
     def eof_received(self) -> None:
         self.received.append(None)
@@ -112,7 +113,7 @@ def test_a_loop_iteration_handles_one_slow_chunk_and_the_end_comes_last(
         await asyncio.Event().wait()
 
     async def run() -> None:
-        running_intake().clock = lambda: receiver.now
+        running_scheduler().clock = lambda: receiver.now
         server = TcpServer(handle)
         await server.start("127.0.0.1", 0)
         client = await connect(server.address, asyncio.get_running_loop().time() + 30)
@@ -127,7 +128,7 @@ def test_a_loop_iteration_handles_one_slow_chunk_and_the_end_comes_last(
 
     loop(run())
     assert receiver.received == [*(bytes((byte,)) for byte in range(100)), None]
-    assert max(later - earlier for earlier, later in pairwise(counts)) <= 2
+    assert max(later - earlier for earlier, later in pairwise(counts)) <= 3  # new, queued, old
 
 
 def received_while_busy(receivers: list[SlowReceiver], *, resets: bool) -> None:
@@ -140,7 +141,7 @@ def received_while_busy(receivers: list[SlowReceiver], *, resets: bool) -> None:
         return stream
 
     async def run() -> None:
-        running_intake().clock = lambda: sum(receiver.now for receiver in receivers)
+        running_scheduler().clock = lambda: sum(receiver.now for receiver in receivers)
         with socket.create_server(("127.0.0.1", 0)) as listener:
             streams = await asyncio.gather(*(attached(listener, r) for r in receivers))
             for _ in streams:
@@ -168,17 +169,6 @@ def test_bytes_that_waited_are_handled_in_the_context_of_their_own_connection() 
     assert [receiver.clients for receiver in receivers] == [{receiver} for receiver in receivers]
 
 
-@pytest.mark.parametrize(("pause_s", "is_carried"), [(QUIET_S / 10, True), (2 * QUIET_S, False)])
-def test_time_is_not_carried_over_a_quiet_period(pause_s: float, is_carried: bool) -> None:
-    async def run() -> None:
-        intake = Intake()
-        for number in range(10):
-            intake.spend(number * pause_s, number * pause_s + SLICE_S / 5, 100)
-        assert (intake.left_s <= 0) is is_carried
-
-    asyncio.run(run())
-
-
 async def detached_stream() -> TcpStream:
     """Returns a stream whose transport is closed without telling it, so that a test can report the end."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -192,7 +182,7 @@ def test_resets_beyond_the_time_of_a_loop_iteration_are_reported_in_later_loop_i
     lost: list[TcpStream] = []
 
     async def run() -> list[int]:
-        running_intake().clock = lambda: len(lost) * SLICE_S
+        running_scheduler().clock = lambda: len(lost)
         streams = [await detached_stream() for _ in range(20)]
         for stream in streams:
             stream.on_lost = partial(lost.append, stream)
@@ -204,7 +194,7 @@ def test_resets_beyond_the_time_of_a_loop_iteration_are_reported_in_later_loop_i
                 counts.append(len(lost))
         return [later - earlier for earlier, later in pairwise(counts)]
 
-    assert max(asyncio.run(run())) == 1
+    assert max(asyncio.run(run())) <= 2  # one as a new flow, one as an old one
 
 
 def test_a_receiver_that_is_attached_while_a_reset_waits_is_told_once() -> None:
@@ -216,11 +206,12 @@ def test_a_receiver_that_is_attached_while_a_reset_waits_is_told_once() -> None:
             errors.append(error)
 
     async def run() -> None:
-        stream, intake = await detached_stream(), running_intake()
-        intake.left_s = 0
+        stream, scheduler = await detached_stream(), running_scheduler()
+        scheduler.has_time()
+        scheduler.spend(1.0)
         stream.connection_lost(ConnectionResetError("reset by peer"))
         stream.attach(Receiver())
-        await until(lambda: not intake._waiting)
+        await until(lambda: not scheduler._flows)
 
     asyncio.run(run())
     assert [str(error).rpartition(": ")[2] for error in errors] == ["reset by peer"]
