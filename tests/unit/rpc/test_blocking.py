@@ -5,6 +5,7 @@ import random
 import time
 
 import pytest
+from scheduling import one_step_at_a_time
 
 from proconsul.domain.kv import DirEntry
 from proconsul.rpc.blocking import AHEAD_S, BlockingLimits, block, wait_s
@@ -135,6 +136,7 @@ def test_those_whose_time_is_up_together_are_answered_a_few_at_a_time() -> None:
         table = _Table(5)
         waiting = [asyncio.create_task(block(table.query, 5, 0.01)) for _ in range(400)]
         await asyncio.sleep(0)
+        one_step_at_a_time()
         asyncio.get_running_loop().call_soon(time.sleep, 0.02)
         most = before = 0
         while before < len(waiting):
