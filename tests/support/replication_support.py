@@ -64,7 +64,7 @@ class Datacenter(ServerInMemory):
         self.primary_appeared = Signal()
         self.request_limits = RequestLimits(self.metrics, lambda: True, Rates())
         self.outages = SimpleNamespace(
-            error=lambda _name: None, impatient=lambda _to, **_options: nullcontext()
+            error=lambda _name: None, fail_fast=lambda _to, **_options: nullcontext()
         )
         tokens = resolver(context)
         self.resolve_token, self.resolve_token_later = tokens.known, tokens.resolve

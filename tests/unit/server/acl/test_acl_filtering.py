@@ -35,7 +35,7 @@ def server() -> ServerInMemory:
 
 
 @pytest.mark.parametrize(
-    ("rights", "fields"),
+    ("permissions", "fields"),
     [
         (NODE, {"node_meta": {"a": "b"}}),
         (WEB, {"service": c.NodeService(id="web1", service="web")}),
@@ -55,7 +55,7 @@ def test_registrations_that_are_allowed(
 
 
 @pytest.mark.parametrize(
-    ("rights", "fields"),
+    ("permissions", "fields"),
     [
         (WEB, {"address": "10.9.9.9", "service": c.NodeService(service="web")}),
         (WEB, {"node": "new", "service": c.NodeService(service="web")}),
@@ -89,7 +89,7 @@ def test_checks_that_belong_nowhere_are_refused_with_acls_alone(
 
 
 @pytest.mark.parametrize(
-    ("rights", "fields", "allowed"),
+    ("permissions", "fields", "allowed"),
     [
         (NODE, {}, True),
         (NODE, {"service_id": "none"}, True),
