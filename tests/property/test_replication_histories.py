@@ -40,7 +40,6 @@ from proconsul.state.fsm import Fsm
 from proconsul.state.table import POLICIES, ROLES
 from proconsul.testing import virtual_time
 from proconsul.util.errors import ProconsulError
-from proconsul.util.steps import run_to_completion
 
 SECONDS = float(os.environ.get("FUZZ_SECONDS", "0"))
 SERVICES = ("shop", "spare", "db", "web")
@@ -129,9 +128,7 @@ class History:
         trial.apply(1 << 40, encode_command(MessageType.CONFIG_ENTRY, request))
         with suppress(ProconsulError):
             for service in SERVICES:
-                run_to_completion(
-                    compiled(service, ChainEntries.of(trial.store.config_entries.find))
-                )
+                compiled(service, ChainEntries.of(trial.store.config_entries.find))
             method = methods.CONFIG_ENTRY_APPLY if op == "upsert" else methods.CONFIG_ENTRY_DELETE
             await self.pair.primary.call(method, request)
 
