@@ -20,7 +20,6 @@ from typing import Any, TypeAlias, TypeVar
 
 from proconsul.telemetry import recording
 from proconsul.telemetry.metric_names import MetricNames
-from proconsul.util.steps import Steps, run_to_completion
 
 T = TypeVar("T")
 Labels: TypeAlias = recording.Labels
@@ -206,27 +205,19 @@ class Metrics:
 
     def summary(self) -> dict[str, Any]:
         """Returns the body of `/v1/agent/metrics`: the newest finished interval, or the present one."""
-        return run_to_completion(self.summary_steps())
-
-    def summary_steps(self) -> Steps[dict[str, Any]]:
-        """Does the same as `summary`, in steps."""
         running = self._interval()
         interval = self._finished[-1] if self._finished else running
         stamp = datetime.fromtimestamp(interval.start, UTC)
         return {
             "Timestamp": stamp.strftime("%Y-%m-%d %H:%M:%S +0000 UTC"),
-            "Gauges": (yield from self._render(interval.gauges, _gauge_row, is_gauge=True)),
+            "Gauges": self._render(interval.gauges, _gauge_row, is_gauge=True),
             "Points": [],
-            "Counters": (yield from self._render(interval.counters, _sample_row)),
-            "Samples": (yield from self._render(interval.samples, _sample_row)),
+            "Counters": self._render(interval.counters, _sample_row),
+            "Samples": self._render(interval.samples, _sample_row),
         }
 
     def prometheus(self) -> str:
         """Returns the text exposition format 0.0.4: totals since the start, and the last values of gauges."""
-        return "".join(run_to_completion(self.prometheus_steps()))
-
-    def prometheus_steps(self) -> Steps[list[str]]:
-        """Does the same as `prometheus`, in steps. Returns the lines of each series."""
         seen: set[str] = set()
 
         def lines(kind: str, name: str, labels: Labels, value: Any) -> str:
@@ -239,11 +230,9 @@ class Metrics:
             return f"{head}{flat}{_braces(labels)} {_number(shown)}\n"
 
         newest = self._newest
-        gauges = yield from self._render(newest.gauges, partial(lines, "gauge"), is_gauge=True)
-        counters = yield from self._render(newest.counters, partial(lines, "counter"))
-        return (
-            gauges + counters + (yield from self._render(newest.samples, partial(lines, "summary")))
-        )
+        gauges = self._render(newest.gauges, partial(lines, "gauge"), is_gauge=True)
+        counters = self._render(newest.counters, partial(lines, "counter"))
+        return "".join(gauges + counters + self._render(newest.samples, partial(lines, "summary")))
 
     def _render(
         self,
@@ -251,15 +240,14 @@ class Metrics:
         show: Callable[[str, Labels, Any], T],
         *,
         is_gauge: bool = False,
-    ) -> Steps[list[T]]:
+    ) -> list[T]:
         """Shows the series that the settings allow, sorted by name and labels."""
         keys = sorted((key, ()) if isinstance(key, str) else key for key in list(series))
-        rows = []
-        for name, labels in keys:
-            if (shown := self.names.of(name, is_gauge=is_gauge)) is not None:
-                rows.append(show(shown, labels, series[(name, labels) if labels else name]))
-            yield
-        return rows
+        return [
+            show(shown, labels, series[(name, labels) if labels else name])
+            for name, labels in keys
+            if (shown := self.names.of(name, is_gauge=is_gauge)) is not None
+        ]
 
     def _count(self, name: str, value: float, labels: Labels, times: int) -> None:
         self._counter((name, labels) if labels else name).add(value, times)

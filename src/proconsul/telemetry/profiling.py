@@ -8,13 +8,11 @@ import sys
 import threading
 import time
 from collections import Counter, defaultdict
-from collections.abc import Iterator
 from pathlib import Path
 from types import FrameType
 from typing import Any
 
 from proconsul.telemetry.runtime_metrics import resident_bytes
-from proconsul.util.steps import ROWS_PER_STEP, Steps
 from proconsul.wire.pprof import Frame, Stack
 
 PERIOD_S = 0.01
@@ -87,14 +85,10 @@ def _shown(frame: FrameType) -> Frame:
     return Frame(f"{module}.{code.co_qualname}", code.co_filename, frame.f_lineno or 0)
 
 
-def heap_samples() -> Steps[dict[Stack, tuple[int, int]]]:
+def heap_samples() -> dict[Stack, tuple[int, int]]:
     """Returns (objects, bytes) by type, and one entry for everything that the garbage collector ignores."""
     counts, sizes = Counter[type](), Counter[type]()
-    objects = gc.get_objects()  # without the frozen ones, so that the list is short
-    while objects:
-        if len(objects) % ROWS_PER_STEP == 0:
-            yield
-        value = objects.pop()
+    for value in gc.get_objects():  # without the frozen ones
         kind = type(value)
         counts[kind] += 1
         sizes[kind] += object.__sizeof__(value)
@@ -104,20 +98,15 @@ def heap_samples() -> Steps[dict[Stack, tuple[int, int]]]:
         frame = Frame(f"{module}.{kind.__qualname__}", module, 0)
         before = found.get((frame,), (0, 0))
         found[frame,] = before[0] + count, before[1] + sizes[kind]
-        yield
     others = max(sys.getallocatedblocks() - counts.total(), 0)
     others_bytes = max((resident_bytes() or 0) - sizes.total(), 0)
     found[Frame("(not tracked by the garbage collector)", "", 0),] = others, others_bytes
     return found
 
 
-def tasks() -> Iterator[tuple[str, Stack]]:
-    """Yields the name and the stack of each task on the running loop, unless it has ended meanwhile."""
-    left = asyncio.all_tasks()
-    while left:
-        task = left.pop()
-        if not task.done():
-            yield task.get_name(), _waiting(task.get_coro())
+def tasks() -> list[tuple[str, Stack]]:
+    """Returns the name and the stack of each task on the running loop."""
+    return [(task.get_name(), _waiting(task.get_coro())) for task in asyncio.all_tasks()]
 
 
 def _waiting(awaited: Any) -> Stack:

@@ -11,11 +11,10 @@ from __future__ import annotations
 import asyncio
 import gc
 import mmap
-import os
 import sys
 import time
 from contextvars import Context
-from functools import cache
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from proconsul.runtime.memory import Trimmer, system_heap
@@ -81,16 +80,10 @@ def _own_bytes() -> int:
     return _memory_bytes()[1]
 
 
-@cache
-def _opened(path: str) -> int:
-    """Keeps a file open, because each system call may have to wait for a busy thread afterwards."""
-    return os.open(path, os.O_RDONLY)
-
-
 def _memory_bytes() -> tuple[int, int]:
     """Returns the resident memory, and its part without programs, libraries and the mapped log; or zeros."""
     try:
-        _, resident, shared = map(int, os.pread(_opened(_STATM), 256, 0).split()[:3])
+        _, resident, shared = map(int, Path(_STATM).read_bytes().split()[:3])
     except (OSError, ValueError):
         return 0, 0
     return resident * mmap.PAGESIZE, (resident - shared) * mmap.PAGESIZE

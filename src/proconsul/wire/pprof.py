@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-import zlib
+import gzip
 from collections.abc import Iterable, Mapping
-from itertools import chain
 from typing import NamedTuple
 
-from proconsul.util.steps import Steps
 from proconsul.wire.varint import varint
-
-_GZIP_FORM = 16 + zlib.MAX_WBITS
 
 
 class Frame(NamedTuple):
@@ -25,33 +21,30 @@ Stack = tuple[Frame, ...]
 """The innermost frame is first."""
 
 
-def profile_steps(
+def encode_profile(
     kinds: Iterable[tuple[str, str]],
     samples: Mapping[Stack, tuple[int, ...]],
     *,
     unix_ns: int,
     duration_ns: int = 0,
     period: int = 1,
-) -> Steps[bytes]:
+) -> bytes:
     """Returns an encoded profile.
 
     `kinds` are the (type, unit) of each sample's values; `period` has the last.
     """
     tables = _Tables()
     types = [_value_type(tables, *kind) for kind in kinds]
-    packer, packed = zlib.compressobj(1, zlib.DEFLATED, _GZIP_FORM), bytearray()
-    packed += packer.compress(b"".join(_message(1, value_type) for value_type in types))
+    fields = [_message(1, value_type) for value_type in types]
     for stack, values in samples.items():
         locations = b"".join(varint(tables.location(frame)) for frame in stack)
         numbers = b"".join(map(varint, values))
-        packed += packer.compress(_message(2, _message(1, locations) + _message(2, numbers)))
-        yield
-    texts = (_message(6, text.encode("utf-8", "replace")) for text in tables.texts)
-    ending = _number(9, unix_ns), _number(10, duration_ns), _message(11, types[-1])
-    for field in chain(tables.encoded, texts, ending, (_number(12, period),)):
-        packed += packer.compress(field)
-        yield
-    return bytes(packed + packer.flush())
+        fields.append(_message(2, _message(1, locations) + _message(2, numbers)))
+    fields += tables.encoded
+    fields += (_message(6, text.encode("utf-8", "replace")) for text in tables.texts)
+    fields += _number(9, unix_ns), _number(10, duration_ns)
+    fields += _message(11, types[-1]), _number(12, period)
+    return gzip.compress(b"".join(fields), compresslevel=1, mtime=0)
 
 
 class _Tables:

@@ -84,15 +84,14 @@ async def metrics(api: HttpApi, req: ApiRequest) -> Response:
     if not authorizer.agent_read(api.config.node_name):
         raise PermissionDeniedError
     if not _wants_prometheus(req):
-        summary = await run_steps(api.agent.metrics.summary_steps())
+        summary = api.agent.metrics.summary()
         lists = {name: Rows(summary[name]) for name in ("Gauges", "Counters", "Samples")}
         return api.json(req, summary | lists)
     if api.config.prometheus_retention_s <= 0:
         reason = "Prometheus is not enabled since its retention time is not positive"
         return text_response(415, reason)
     head = f"Content-Type: {PROMETHEUS_CONTENT_TYPE}\r\n".encode()
-    series = await run_steps(api.agent.metrics.prometheus_steps())
-    return Response(200, "".join(series).encode("utf-8", "replace"), head)
+    return Response(200, api.agent.metrics.prometheus().encode("utf-8", "replace"), head)
 
 
 def _wants_prometheus(req: ApiRequest) -> bool:

@@ -11,9 +11,8 @@ from collections.abc import Callable, Mapping
 
 from proconsul.interfaces.http.responses import text_response
 from proconsul.net.http import Response
-from proconsul.runtime.scheduler import run_steps
 from proconsul.telemetry import profiling
-from proconsul.wire.pprof import Stack, profile_steps
+from proconsul.wire.pprof import Stack, encode_profile
 
 SECONDS, SECONDS_MAX = 30, 300
 _BINARY = b"Content-Type: application/octet-stream\r\n"
@@ -41,10 +40,10 @@ class Profiler:
             case "profile":
                 return await self._cpu(option("seconds") or str(SECONDS))
             case "heap" | "allocs":
-                found = await run_steps(profiling.heap_samples())
-                return await _profile((("inuse_objects", "count"), ("inuse_space", "bytes")), found)
+                found = profiling.heap_samples()
+                return _profile((("inuse_objects", "count"), ("inuse_space", "bytes")), found)
             case "goroutine":
-                return await _tasks(option("debug"))
+                return _tasks(option("debug"))
             case "symbol":
                 return text_response(200, "num_symbols: 0\n")
             case "trace":
@@ -71,13 +70,13 @@ class Profiler:
             self.is_busy = False
         kinds = (("samples", "count"), ("cpu", "nanoseconds"))
         period_ns = int(profiling.PERIOD_S * 1e9)
-        return await _profile(kinds, found, time.monotonic_ns() - began, period_ns)
+        return _profile(kinds, found, time.monotonic_ns() - began, period_ns)
 
 
-async def _tasks(debug: str) -> Response:
+def _tasks(debug: str) -> Response:
     if debug in {"", "0"}:
         counts = Counter(stack for _, stack in profiling.tasks())
-        return await _profile(
+        return _profile(
             (("goroutine", "count"),), {stack: (count,) for stack, count in counts.items()}
         )
     tasks = [
@@ -88,13 +87,13 @@ async def _tasks(debug: str) -> Response:
     return text_response(200, f"{len(tasks)} tasks\n" + "".join(tasks))
 
 
-async def _profile(
+def _profile(
     kinds: tuple[tuple[str, str], ...],
     samples: Mapping[Stack, tuple[int, ...]],
     duration_ns: int = 0,
     period: int = 1,
 ) -> Response:
-    steps = profile_steps(
+    body = encode_profile(
         kinds, samples, unix_ns=time.time_ns(), duration_ns=duration_ns, period=period
     )
-    return Response(200, await run_steps(steps), _BINARY)
+    return Response(200, body, _BINARY)
