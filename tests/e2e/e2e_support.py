@@ -233,7 +233,7 @@ def server_rpc(world: World, server: Host, method: str, body: bytes) -> bytes:
             decoder.feed(data)
     if response.error:
         raise OSError(response.error)
-    return b"".join(response.parts)
+    return response.body
 
 
 def apply_federation_state(world: World, server: Host, op: str, datacenter: str) -> None:

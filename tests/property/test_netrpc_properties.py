@@ -46,7 +46,7 @@ def test_round_trip(calls: list[tuple[str, int, object]], cut: int) -> None:
     for start in range(0, len(data), cut):
         decoder.feed(data[start : start + cut])
         while (request := decoder.next()) is not None:
-            got.append((request.method, request.seq, b"".join(request.parts)))
+            got.append((request.method, request.seq, request.body))
     assert got == expected
 
 
@@ -68,4 +68,4 @@ def test_noise_is_refused_or_gives_bodies_that_it_contains(chunks: list[bytes]) 
         for chunk in chunks:
             decoder.feed(chunk)
             for request in iter(decoder.next, None):
-                assert b"".join(request.parts) in b"".join(chunks)
+                assert request.body in b"".join(chunks)

@@ -1,4 +1,4 @@
-"""Passes the events of a gossip pool from its event loop to the main loop, in order and in slices.
+"""Passes the events of a gossip pool from its event loop to the main loop, in order.
 
 Peers decide how many events there are, so the queue is limited. User events and queries are dropped beyond
 a limit. Events about members are never dropped, but a later one may replace an earlier one.
@@ -9,14 +9,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
-import time
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from itertools import count
 
 from proconsul.gossip.core.serf import MemberEvent, QueryEvent, UserEvent
 from proconsul.runtime.loops import EventLoop
-from proconsul.runtime.scheduler import SLICE_S
+from proconsul.runtime.scheduler import running_scheduler
 
 PoolEvent = MemberEvent | UserEvent | QueryEvent
 """The events for `on_event`, which is called synchronously and in order, and must not block."""
@@ -32,10 +31,8 @@ _EVENT_BYTES = 200
 class EventRelay:
     """Queues events for `on_event`, and must be created on its loop. Any thread may call `put`."""
 
-    def __init__(
-        self, on_event: Callable[[PoolEvent], None], log: logging.Logger, slice_s: float = SLICE_S
-    ) -> None:
-        self._on_event, self._log, self._slice_s = on_event, log, slice_s
+    def __init__(self, on_event: Callable[[PoolEvent], None], log: logging.Logger) -> None:
+        self._on_event, self._log = on_event, log
         self._main_loop = EventLoop()
         self._lock = threading.Lock()
         """Protects all fields below."""
@@ -58,7 +55,7 @@ class EventRelay:
         """Waits until as many events have been passed on as are waiting now."""
         with self._lock:
             goal = self._taken + len(self._waiting)
-        while self._taken < goal:  # noqa: ASYNC110 - each loop iteration delivers a slice
+        while self._taken < goal:  # noqa: ASYNC110 - the loop is busy until then
             await asyncio.sleep(0)
 
     def _keep(self, event: PoolEvent) -> bool:
@@ -84,14 +81,14 @@ class EventRelay:
             return event
 
     def _deliver(self) -> None:
-        until = time.perf_counter() + self._slice_s
+        scheduler = running_scheduler()
         while (event := self._take()) is not None:
             try:
                 self._on_event(event)
             except Exception:  # noqa: BLE001 - gossip must continue after an error in the handler
                 self._log.exception("handler of gossip events failed")
-            if time.perf_counter() >= until:
-                asyncio.get_running_loop().call_soon(self._deliver)
+            if not scheduler.has_time():
+                scheduler.defer(self._deliver, flow=self)
                 return
 
 

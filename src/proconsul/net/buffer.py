@@ -19,9 +19,6 @@ if TYPE_CHECKING:
 _MERGE_BELOW = 512
 """Smaller chunks are merged, so that a slow sender does not cost one object per byte."""
 
-_JOIN_ON_THREAD_BYTES = 1 << 20
-"""From this size on, `bytes.join` releases the interpreter lock."""
-
 
 class StreamError(ProconsulError):
     """The stream cannot be used any more: it was reset or closed, or its transport failed."""
@@ -42,13 +39,6 @@ def copy_error(error: StreamError) -> StreamError:
     copy.__dict__.update(error.__dict__)
     copy.__cause__ = error.__cause__
     return copy
-
-
-async def join_chunks(parts: list[bytes]) -> bytes:
-    """Returns the parts as one. A megabyte or more is copied on a thread, without the interpreter lock."""
-    if sum(map(len, parts)) < _JOIN_ON_THREAD_BYTES:
-        return b"".join(parts)
-    return await asyncio.to_thread(b"".join, parts)
 
 
 class WaiterSet:

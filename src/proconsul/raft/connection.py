@@ -23,7 +23,6 @@ from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scheduler import checkpoint
 from proconsul.util.errors import RemoteError, WireError
 from proconsul.wire.msgpack import as_text, unpack_small
-from proconsul.wire.msgpack_long import LongList
 from proconsul.wire.msgpack_stream import StreamDecoder
 from proconsul.wire.raft import (
     ENTRIES_MAX,
@@ -37,6 +36,7 @@ from proconsul.wire.raft import (
     decode_request,
     decode_response,
     encode_response,
+    short_bytes,
 )
 
 PENDING_RESPONSES_MAX = 128
@@ -44,11 +44,10 @@ PENDING_RESPONSES_MAX = 128
 _ITEMS_MAX = 32
 """The limit for all maps and lists except the entries. Messages have about ten fields."""
 _READ_BYTES = 256 * 1024
-_STRING_BYTES_MAX = 2 * _READ_BYTES
-"""The size of the unpacker's buffer. It must hold one read and a configuration, the longest other string."""
+_STRING_BYTES_MAX = ENTRY_BYTES_MAX + _READ_BYTES
+"""The size of the unpacker's buffer. It must hold one read and the data of one entry."""
 _CHEAP_BYTES_MAX = 256
 """The first request in a read of up to this size, such as a heartbeat, bypasses the scheduler."""
-_ENTRIES = LongList(b"Entries", ENTRIES_MAX, b"Data", ENTRY_BYTES_MAX)
 _SHORT_BYTES_MAX, _SHORT_ITEMS_MAX = 64 * 1024, 64
 """The size and the number of entries up to which a message is decoded in one call."""
 _APPEND, _NO_ERROR = bytes((RpcType.APPEND_ENTRIES,)), b"\xa0"
@@ -64,7 +63,7 @@ class Connection:
     def __init__(self, stream: PushStream, inbound: ByteBudget[Holder] | None = None) -> None:
         """`inbound` is None for connections that this server has opened."""
         self.stream, self._inbound = stream, inbound
-        self._decoder = StreamDecoder(MESSAGE_BYTES_MAX, _ITEMS_MAX, _STRING_BYTES_MAX, _ENTRIES)
+        self._decoder = StreamDecoder(MESSAGE_BYTES_MAX, _ITEMS_MAX, _STRING_BYTES_MAX, ENTRIES_MAX)
         self._last_request: tuple[bytes, RaftRequest] | None = None
         self._last_response: tuple[bytes, AppendEntriesResponse] | None = None
 
@@ -91,11 +90,11 @@ class Connection:
             await checkpoint()
         if data:
             decoder.feed(data)
-        (kind,) = decoder.next_raw(1) or b""
-        found, value = decoder.next_map()
+        (kind,) = decoder.next_raw(1)
+        found, value = decoder.next_map(b"Entries")
         if not found:
             async with asyncio.timeout(timeout_s):
-                value = await self._rest(decoder.next_map)
+                value = await self._rest(partial(decoder.next_map, b"Entries"))
         return decode_request(kind, value)
 
     def _offer_request(self, try_handle: Callable[[RaftRequest], bool], data: bytes) -> bool:
@@ -138,10 +137,7 @@ class Connection:
         stream.
         """
         while size:
-            chunk_bytes = min(size, self._decoder.buffered)
-            if chunk_bytes:
-                data = self._decoder.next_raw(chunk_bytes) or b""
-            else:
+            if not (data := self._decoder.next_raw(size)):
                 try:
                     async with asyncio.timeout(timeout_s):
                         data = await self.stream.read(min(size, _READ_BYTES))
@@ -155,7 +151,7 @@ class Connection:
 
     async def read_response(self, request: RaftRequest) -> RaftResponse | None:
         """Returns the response to `request`. Raises `RemoteError` if it is an error."""
-        error = as_text(await self.value())
+        error = as_text(short_bytes(await self.value()))
         response = decode_response(request, await self.value())
         if error:
             raise RemoteError(error)

@@ -9,7 +9,7 @@ import asyncio
 from typing import Generic, TypeVar
 
 from proconsul.domain.decoding import BATCH_BYTES
-from proconsul.net.buffer import StreamError, join_chunks
+from proconsul.net.buffer import StreamError
 from proconsul.net.stream import PushStream
 from proconsul.rpc.errors import TransportError
 from proconsul.rpc.expansion import charge_response
@@ -75,7 +75,7 @@ class RpcClientStream(Generic[S]):
             raise TransportError("rpc error making call: answer out of order", safe_to_retry=False)
         if response.error:
             raise RemoteError(response.error)
-        return response.parts[0] if len(response.parts) == 1 else await join_chunks(response.parts)
+        return response.body
 
 
 class PooledConnection:

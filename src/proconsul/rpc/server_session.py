@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TypeAlias
 
-from proconsul.net.buffer import StreamError, join_chunks
+from proconsul.net.buffer import StreamError
 from proconsul.net.stream import PeerInfo, PushStream, hold_unfinished
 from proconsul.rpc import methods
 from proconsul.rpc.limits import SharedLimits
@@ -122,15 +122,12 @@ class RpcServerSession:
         if (request := decoder.next()) is None:
             return False
         self._deadline = None
-        parts = request.parts
-        size = sum(map(len, parts))
+        size = len(request.body)
         self._hold(decoder.held_bytes, size if size >= COUNTED_REQUEST_BYTES else 0)
-        body = parts[0] if len(parts) == 1 else await join_chunks(parts)
-        parts.clear()
         if isinstance(self._stream, YamuxStream) and self._stream.broken:
             # The request was buffered until its sender gave up. A write would now overwrite newer ones.
             raise StreamError("the caller has abandoned its request")
-        response = await self._respond(request.method, request.seq, body)
+        response = await self._respond(request.method, request.seq, request.body)
         write_message(self._stream, request.method, response[0])
         if len(response) > 1 or self._stream.write_paused:
             await self._send_rest(response)

@@ -21,7 +21,7 @@ from proconsul.runtime.clients import BusyError, client
 from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError, WireError
-from proconsul.wire.msgpack_stream import StreamSplitter
+from proconsul.wire.msgpack_stream import StreamDecoder
 
 HEADER_BYTES_MAX = 64 * 1024
 HEADER_S = 30.0
@@ -187,15 +187,17 @@ async def _exchange(stream: Stream, body: AsyncIterator[bytes]) -> tuple[bytes, 
 
 async def _header(stream: Stream) -> tuple[bytes, bytes]:
     """Returns the first msgpack value, and the bytes that came after it."""
-    splitter = StreamSplitter(READ_BYTES + HEADER_BYTES_MAX)
-    while (header := splitter.next()) is None:
-        if splitter.buffered > HEADER_BYTES_MAX:
+    decoder, received = StreamDecoder(READ_BYTES + HEADER_BYTES_MAX), bytearray()
+    while not decoder.next()[0]:
+        if len(received) > HEADER_BYTES_MAX:
             raise WireError("header of a snapshot request is too large")
         data = await stream.read(READ_BYTES)
         if not data:
             raise WireError("EOF")
-        splitter.feed(data)
-    return header, splitter.next_raw(splitter.buffered) or b""
+        decoder.feed(data)
+        received += data
+    end = len(received) - decoder.buffered
+    return bytes(received[:end]), bytes(received[end:])
 
 
 async def _write(stream: Stream, data: bytes) -> None:

@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from proconsul.util.errors import WireError
-from proconsul.wire.msgpack import as_bytes, as_text, as_uint, raw, uint, unpack_small
+from proconsul.wire.msgpack import as_bytes, as_text, as_uint, pack, unpack_small
 
 META_BYTES_MAX = 512
 NAME_BYTES_MAX = 1024
@@ -165,132 +165,75 @@ class NodeRow(msgspec.Struct, frozen=True, gc=False):
     versions: bytes
 
 
-# --- encoding. Joining constant keys and values is several times faster than encoding a dict. As in
-# Go's codec, the fields are in the order of their names.
+# --- encoding. As in Go's codec, the fields are in the order of their names, and empty bytes are nil.
 
 
-def _slice(value: bytes) -> bytes:
-    """Encodes a Go `[]byte`. An empty one becomes nil."""
-    return raw(value) if value else b"\xc0"
+def _message(kind: MessageKind, **fields: object) -> bytes:
+    return bytes((kind,)) + pack(fields)
 
 
-@lru_cache(maxsize=8192)
-def _text(value: str) -> bytes:
-    return raw(value.encode("utf-8", "surrogateescape"))
-
-
-def _source(m: Ping | IndirectPing) -> tuple[int, bytes]:
-    """Returns how many of the three optional source fields are there, and their bytes."""
-    parts = []
-    if m.source_addr:
-        parts.append(b"\xaaSourceAddr" + raw(m.source_addr))
-    if m.source_node:
-        parts.append(b"\xaaSourceNode" + _text(m.source_node))
-    if m.source_port:
-        parts.append(b"\xaaSourcePort" + uint(m.source_port))
-    return len(parts), b"".join(parts)
+def _source(m: Ping | IndirectPing) -> dict[str, object]:
+    """Returns the optional source fields that are set."""
+    fields = {"SourceAddr": m.source_addr, "SourceNode": m.source_node, "SourcePort": m.source_port}
+    return {name: value for name, value in fields.items() if value}
 
 
 def encode_ping(m: Ping) -> bytes:
     """Returns the message with its type byte."""
-    count, source = _source(m)
-    start = bytes((MessageKind.PING, 0x82 + count))
-    return b"".join((start, b"\xa4Node", _text(m.node), b"\xa5SeqNo", uint(m.seq_no), source))
+    return _message(MessageKind.PING, Node=m.node, SeqNo=m.seq_no, **_source(m))
 
 
 def encode_indirect_ping(m: IndirectPing) -> bytes:
     """Returns the message with its type byte."""
-    count, source = _source(m)
-    return b"".join(
-        (
-            bytes((MessageKind.INDIRECT_PING, 0x85 + count)),
-            b"\xa4Nack\xc3" if m.nack else b"\xa4Nack\xc2",
-            b"\xa4Node",
-            _text(m.node),
-            b"\xa4Port",
-            uint(m.port),
-            b"\xa5SeqNo",
-            uint(m.seq_no),
-            source,
-            b"\xa6Target",
-            _slice(m.target),
-        )
-    )
+    fields = {"Nack": m.nack, "Node": m.node, "Port": m.port, "SeqNo": m.seq_no, **_source(m)}
+    return _message(MessageKind.INDIRECT_PING, **fields, Target=m.target or None)
 
 
 def encode_ack(m: Ack) -> bytes:
     """Returns the message with its type byte."""
-    return b"\x02\x82\xa7Payload" + _slice(m.payload) + b"\xa5SeqNo" + uint(m.seq_no)
+    return _message(MessageKind.ACK, Payload=m.payload or None, SeqNo=m.seq_no)
 
 
 def encode_nack(m: Nack) -> bytes:
     """Returns the message with its type byte."""
-    return b"\x0b\x81\xa5SeqNo" + uint(m.seq_no)
+    return _message(MessageKind.NACK, SeqNo=m.seq_no)
 
 
 def encode_suspect(m: Suspect) -> bytes:
     """Returns the message with its type byte."""
-    return _accusation(b"\x03\x83\xa4From", m)
+    return _message(MessageKind.SUSPECT, From=m.source, Incarnation=m.incarnation, Node=m.node)
 
 
 def encode_dead(m: Dead) -> bytes:
     """Returns the message with its type byte."""
-    return _accusation(b"\x05\x83\xa4From", m)
-
-
-def _accusation(start: bytes, m: Suspect | Dead) -> bytes:
-    return b"".join(
-        (
-            start,
-            _text(m.source),
-            b"\xabIncarnation",
-            uint(m.incarnation),
-            b"\xa4Node",
-            _text(m.node),
-        )
-    )
+    return _message(MessageKind.DEAD, From=m.source, Incarnation=m.incarnation, Node=m.node)
 
 
 def encode_alive(m: Alive) -> bytes:
     """Returns the message with its type byte."""
-    return b"".join(
-        (
-            b"\x04\x86\xa4Addr",
-            _slice(m.addr),
-            b"\xabIncarnation",
-            uint(m.incarnation),
-            b"\xa4Meta",
-            _slice(m.meta),
-            b"\xa4Node",
-            _text(m.node),
-            b"\xa4Port",
-            uint(m.port),
-            b"\xa3Vsn",
-            _slice(m.versions),
-        )
+    return _message(
+        MessageKind.ALIVE,
+        Addr=m.addr or None,
+        Incarnation=m.incarnation,
+        Meta=m.meta or None,
+        Node=m.node,
+        Port=m.port,
+        Vsn=m.versions or None,
     )
 
 
 def encode_row(m: NodeRow) -> bytes:
     """Returns one node of a push/pull, without a type byte."""
-    return b"".join(
-        (
-            b"\x87\xa4Addr",
-            _slice(m.addr),
-            b"\xabIncarnation",
-            uint(m.incarnation),
-            b"\xa4Meta",
-            _slice(m.meta),
-            b"\xa4Name",
-            _text(m.name),
-            b"\xa4Port",
-            uint(m.port),
-            b"\xa5State",
-            uint(m.state),
-            b"\xa3Vsn",
-            _slice(m.versions),
-        )
-    )
+    fields = {
+        "Addr": m.addr or None,
+        "Incarnation": m.incarnation,
+        "Meta": m.meta or None,
+        "Name": m.name,
+        "Port": m.port,
+        "State": m.state,
+        "Vsn": m.versions or None,
+    }
+    return pack(fields)
 
 
 # --- decoding

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from typing_extensions import override
 
 from proconsul.util.errors import ConfigError, WireError
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, run_to_completion
 
 if TYPE_CHECKING:
     # Loaded only with the first key, since it takes 7 MiB and only encryption needs it.
@@ -110,31 +110,22 @@ class Keyring:
 
     def open(self, sealed: bytes, header: bytes = b"") -> bytes:
         """Decrypts with the first key that fits. Raises `WireError`, which reveals nothing else."""
+        return run_to_completion(self.open_steps(memoryview(sealed), header))
+
+    def open_steps(self, sealed: memoryview, header: bytes) -> Steps[bytes]:
+        """Does the same as `open`, one key in each step, because anybody may send megabytes of noise."""
         version = _version_of(sealed)
         from cryptography.exceptions import InvalidTag
 
         nonce, ciphertext = sealed[1 : 1 + NONCE_BYTES], sealed[1 + NONCE_BYTES :]
-        for _, cipher in self._ring:
+        for _, cipher in self._ring.copy():
+            if len(sealed) > _SINGLE_STEP_BYTES:
+                yield
             try:
                 plain = cipher.decrypt(nonce, ciphertext, header or None)
             except InvalidTag:
                 continue
             return _unpad(plain) if version == 0 else plain
-        raise WireError(NO_KEY_FITS)
-
-    def open_steps(self, sealed: Sequence[bytes], header: bytes) -> Steps[list[bytes]]:
-        """Does the same as `open`, one chunk in each step, because anybody may send megabytes of noise.
-
-        If there are several chunks, each must be longer than the nonce, the padding and the tag together.
-        """
-        if len(sealed) == 1 and len(sealed[0]) <= _SINGLE_STEP_BYTES:
-            return [self.open(sealed[0], header)]
-        version = _version_of(sealed[0])
-        for key in self.keys:
-            if (plain := (yield from _decrypt(key, sealed, header))) is not None:
-                if version == 0:
-                    plain[-1] = _unpad(plain[-1])
-                return plain
         raise WireError(NO_KEY_FITS)
 
     def _index(self, key: bytes) -> int | None:
@@ -144,7 +135,7 @@ class Keyring:
         return None
 
 
-def _version_of(sealed: bytes) -> int:
+def _version_of(sealed: memoryview) -> int:
     """Returns the version of encrypted bytes. Raises `WireError` if it is unknown or they are too short."""
     if not sealed:
         raise WireError("Cannot decrypt empty payload")
@@ -154,27 +145,6 @@ def _version_of(sealed: bytes) -> int:
     if len(sealed) < sealed_bytes(version, 0):
         raise WireError(f"Payload is too small to decrypt: {len(sealed)}")
     return version
-
-
-def _decrypt(key: bytes, sealed: Sequence[bytes], header: bytes) -> Steps[list[bytes] | None]:
-    """Returns the plaintext once all of it is authenticated; None if the key does not fit."""
-    from cryptography.exceptions import InvalidTag
-    from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
-
-    nonce, tag = sealed[0][1 : 1 + NONCE_BYTES], sealed[-1][-_TAG_BYTES:]
-    decryptor = Cipher(algorithms.AES(key), modes.GCM(nonce, tag)).decryptor()
-    decryptor.authenticate_additional_data(header)
-    chunks, plain = list(sealed), list[bytes]()
-    chunks[0] = chunks[0][1 + NONCE_BYTES :]
-    chunks[-1] = chunks[-1][:-_TAG_BYTES]
-    for chunk in chunks:
-        plain.append(decryptor.update(chunk))
-        yield
-    try:
-        decryptor.finalize()  # It returns no bytes in this mode.
-    except InvalidTag:
-        return None
-    return plain
 
 
 def _unpad(plain: bytes) -> bytes:

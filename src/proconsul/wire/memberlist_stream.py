@@ -7,12 +7,11 @@ messages also have a blob, whose length is in the header.
 
 from __future__ import annotations
 
-from collections import deque
+import io
 from collections.abc import Sequence
 
 import msgspec
 
-from proconsul.util.chunk_buffer import ChunkBuffer
 from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps, run_to_completion
 from proconsul.wire import lzw
@@ -45,8 +44,6 @@ _CHUNK_BYTES, _PACKED_CHUNK_BYTES = 8192, 512
 """How much is passed to the decoder in one call, and to LZW, which may expand it thousands of times."""
 _STEP_BYTES, _PACKED_FACTOR = 32 << 10, 8
 """How much is read in one step, and how many times a compressed byte counts."""
-_SEALED_CHUNK_BYTES = 256 << 10
-"""How much is decrypted in one step. The last chunk may be almost twice as large."""
 _VALUE_BYTES_MAX = 64 << 10
 """The limit for a header or a row."""
 _ROWS_PER_STEP = 256
@@ -89,11 +86,6 @@ def join_push_pull(join: bool, rows: Sequence[bytes], user_state: bytes) -> byte
     return b"".join((b"\x06", header, *rows, user_state))
 
 
-def encode_user_stream(data: bytes) -> bytes:
-    """Returns a user message with its type byte, without compression or encryption."""
-    return b"\x08" + pack({"UserMsgLen": len(data)}) + data
-
-
 def encode_error(text: str) -> bytes:
     """Returns an error reply with its type byte, without compression or encryption."""
     return b"\x0d" + pack({"Error": text})
@@ -125,36 +117,14 @@ def wrap_stream(
 class StreamReader:
     """Reads the single message of a stream, which may arrive in any number of chunks.
 
-    Each call works for a few milliseconds at most. While `busy`, call `work` to continue with the received
+    Each call does a limited amount of work. While `busy`, call `work` to continue with the received
     bytes. The table of a large cluster takes a second to decompress and read.
     """
-
-    __slots__ = (
-        "_buffer",
-        "_chunks",
-        "_decoded",
-        "_decoder",
-        "_expanded",
-        "_keyring",
-        "_kind",
-        "_left",
-        "_lzw",
-        "_plain",
-        "_received",
-        "_require_encryption",
-        "_rows",
-        "_step_bytes",
-        "_steps",
-        "_whole",
-        "busy",
-    )  # fmt: skip
 
     def __init__(self, keyring: Keyring | None = None, require_encryption: bool = True) -> None:
         self._keyring = keyring
         self._require_encryption = require_encryption and keyring is not None
         self._buffer = bytearray()
-        self._chunks: deque[bytes] = deque()
-        """Received bytes after those in `_buffer`. One growing buffer would be copied again and again."""
         self._whole = False
         """True if no more bytes are expected."""
         self._lzw: lzw.Decompressor | None = None
@@ -179,7 +149,7 @@ class StreamReader:
         if self._received > STATE_BYTES_MAX + 64:
             raise WireError(f"Remote node state is larger than limit ({STATE_BYTES_MAX})")
         if not self._whole:
-            self._chunks.append(data)
+            self._buffer += data
         return None if self.busy else self.work()
 
     def work(self) -> StreamMessage | None:
@@ -195,13 +165,10 @@ class StreamReader:
     def _need(self, size: int) -> Steps[None]:
         """Waits until `size` bytes are there."""
         while len(self._buffer) < size:
-            if self._chunks:
-                self._buffer += self._chunks.popleft()
-            elif self._whole:
+            if self._whole:
                 raise WireError("truncated message")
-            else:
-                self.busy = False
-                yield
+            self.busy = False
+            yield
 
     def _message(self) -> Steps[StreamMessage]:
         yield from self._need(1)
@@ -252,18 +219,10 @@ class StreamReader:
         size = int.from_bytes(header[1:], "big")
         if size > STATE_BYTES_MAX:
             raise WireError(f"Remote node state is larger than limit ({size})")
-        del self._buffer[:_HEADER_BYTES]
-        sealed: list[bytes] = []
-        while size or not sealed:
-            chunk_bytes = size if size < 2 * _SEALED_CHUNK_BYTES else _SEALED_CHUNK_BYTES
-            yield from self._need(chunk_bytes)
-            sealed.append(bytes(self._buffer[:chunk_bytes]))
-            del self._buffer[:chunk_bytes]
-            size -= chunk_bytes
-        self._chunks = deque((yield from self._keyring.open_steps(sealed, header)))
-        self._buffer.clear()
-        del sealed
+        yield from self._need(_HEADER_BYTES + size)
         self._whole = True
+        sealed = memoryview(self._buffer)[_HEADER_BYTES : _HEADER_BYTES + size]
+        self._buffer = bytearray((yield from self._keyring.open_steps(sealed, header)))
         yield from self._need(1)
 
     def _begin_compressed(self) -> Steps[None]:
@@ -318,7 +277,6 @@ class StreamReader:
         self._expanded += len(plain)
         if stream.ended:
             self._buffer.clear()
-            self._chunks.clear()
             self._whole = True
         elif not self._left:
             raise WireError("lzw: truncated")
@@ -332,10 +290,10 @@ class StreamReader:
             yield from self._refill()
 
     def _raw(self, size: int) -> Steps[bytes]:
-        blob, decoder = ChunkBuffer(), self._decoder
-        while size := size - blob.add(decoder.next_raw(min(size, decoder.buffered)) or b""):
+        blob = io.BytesIO()
+        while size := size - blob.write(self._decoder.next_raw(size)):
             yield from self._refill()
-        return blob.to_bytes()
+        return blob.getvalue()
 
     def _push_pull(self, head: dict[bytes, object]) -> Steps[PushPull]:
         nodes = as_uint(head.get(b"Nodes"), 32)

@@ -181,19 +181,6 @@ class ItemCounter:
         return container
 
 
-def uint(value: int) -> bytes:
-    """Returns the encoded form of an unsigned integer, for encoders that join bytes."""
-    if value < 0x80:
-        return bytes((value,))
-    if value < 0x100:
-        return b"\xcc" + bytes((value,))
-    if value < 0x10000:
-        return b"\xcd" + value.to_bytes(2, "big")
-    if value < 0x100000000:
-        return b"\xce" + value.to_bytes(4, "big")
-    return b"\xcf" + value.to_bytes(8, "big")
-
-
 def raw(value: bytes) -> bytes:
     """Returns the encoded form of a raw value (a Go string or non-nil `[]byte`)."""
     size = len(value)

@@ -1,7 +1,10 @@
-"""Finds and decodes msgpack values in byte streams, which arrive in chunks of any size."""
+"""Decodes msgpack values in byte streams, which arrive in chunks of any size."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import msgpack
@@ -9,10 +12,12 @@ import msgpack
 from proconsul.util.errors import WireError
 from proconsul.util.steps import Steps
 from proconsul.wire.msgpack import ItemCounter, reason_of
-from proconsul.wire.msgpack_long import FIELDS_MAX, LongList, LongMaps
 
 _READ_BYTES = 8192
+_KEPT_BYTES_MAX = 256 << 10
+"""The unpacker's buffer never shrinks, so the unpacker is replaced after a larger value."""
 _VALUE_BYTES_MAX = 32 << 20
+_FIELDS_MAX = 64
 _LEVELS_MAX = 1024
 """The unpacker's own limit for nested lists and maps."""
 
@@ -23,34 +28,26 @@ class StreamDecoder:
     Between values, the owner may take raw bytes (`next_raw`), because in Go's protocols a header may announce
     a blob. `value_bytes_max` limits a value together with the bytes that are fed after it, and
     `text_bytes_max` each string in it. Keep `items_max` small, because three bytes can announce a list that
-    is allocated immediately, at each of 1,024 levels. In `next_map`, `long_list` has its own limits.
+    is allocated immediately, at each of 1,024 levels. Only the list that is named in `next_map` may have
+    `long_items_max` items.
     """
-
-    __slots__ = (
-        "_begin",
-        "_counter",
-        "_fed",
-        "_items_max",
-        "_limit",
-        "_long_maps",
-        "_steps",
-        "_unpacker",
-    )
 
     def __init__(
         self,
         value_bytes_max: int = _VALUE_BYTES_MAX,
-        items_max: int = FIELDS_MAX,
+        items_max: int = _FIELDS_MAX,
         text_bytes_max: int = _VALUE_BYTES_MAX,
-        long_list: LongList | None = None,
+        long_items_max: int = 0,
     ) -> None:
         self._limit, self._items_max = value_bytes_max, items_max
+        self._long_items_max = long_items_max
         self._fed = self._begin = 0
-        """The offsets in the stream at which the fed bytes end and the present value begins."""
+        """The offsets in the unpacker's input at which the fed bytes end and the present value begins."""
         self._steps: Steps[Any] | None = None
         """The decoding of the present value by `next_map`."""
-        self._counter = ItemCounter(max(items_max, long_list.items_max if long_list else 0))
-        self._unpacker = msgpack.Unpacker(
+        self._counter = ItemCounter(max(items_max, long_items_max))
+        self._new_unpacker = partial(
+            msgpack.Unpacker,
             raw=True,
             # The initial size of its buffer. The default of 1 MB would soon be used by every stream.
             read_size=min(_READ_BYTES, value_bytes_max),
@@ -59,7 +56,7 @@ class StreamDecoder:
             max_map_len=items_max,
             **self._counter.hooks(),
         )
-        self._long_maps = LongMaps(self._unpacker, self._counter, long_list) if long_list else None
+        self._unpacker = self._new_unpacker()
 
     @property
     def held(self) -> int:
@@ -68,14 +65,9 @@ class StreamDecoder:
         return size + min(size // 3, _LEVELS_MAX) * 8 * self._items_max
 
     @property
-    def consumed(self) -> int:
-        """The number of bytes used from the start of the stream. It is exact only between values."""
-        return int(self._unpacker.tell())
-
-    @property
     def buffered(self) -> int:
         """The number of bytes that are fed and not parsed yet."""
-        return self._fed - self.consumed
+        return self._fed - int(self._unpacker.tell())
 
     def feed(self, data: bytes | memoryview) -> None:
         """Adds bytes of the stream. Raises `WireError` if they exceed the limit."""
@@ -84,9 +76,7 @@ class StreamDecoder:
         try:
             self._unpacker.feed(data)
         except msgpack.BufferFull as error:
-            raise WireError("a text in a msgpack value is too long") from error
-        if self._long_maps is not None:
-            self._long_maps.fed(data, self._fed)
+            raise WireError("a string in a msgpack value is too long") from error
         self._fed += len(data)
 
     def next(self) -> tuple[bool, Any]:
@@ -99,11 +89,10 @@ class StreamDecoder:
             raise WireError(f"malformed msgpack: {reason_of(error)}") from error
         return self._found(value)
 
-    def next_map(self) -> tuple[bool, Any]:
-        """Does the same as `next` for a value that must be a map. It needs `long_list`."""
+    def next_map(self, long_key: bytes) -> tuple[bool, Any]:
+        """Does the same as `next` for a value that must be a map, with a long list at `long_key`."""
         if self._steps is None:
-            assert self._long_maps is not None
-            self._steps = self._long_maps.read()
+            self._steps = self._read_map(long_key)
         try:
             next(self._steps)
         except StopIteration as done:
@@ -113,79 +102,45 @@ class StreamDecoder:
             raise WireError(f"malformed msgpack: {reason_of(error)}") from error
         return False, None
 
+    def _read_map(self, long_key: bytes) -> Steps[dict[Any, Any]]:
+        """Reads a map field by field, and its long list item by item. Yields when it needs more bytes."""
+        unpacker, fields = self._unpacker, dict[Any, Any]()
+        if (count := (yield from _wait_for(unpacker.read_map_header))) > _FIELDS_MAX:
+            raise ValueError(f"a map has {count} fields, but at most {_FIELDS_MAX} are allowed")
+        for _ in range(count):
+            key, length = (yield from _wait_for(unpacker.unpack)), None
+            if key == long_key:
+                with suppress(ValueError):  # It is not a list, and probably nil.
+                    length = yield from _wait_for(unpacker.read_array_header)
+            if length is None:
+                fields[key] = yield from _wait_for(unpacker.unpack)
+            elif length > self._long_items_max or key in fields:
+                raise ValueError(f"the list {key!r} is too long, or appears twice")
+            else:
+                items = fields[key] = []
+                while len(items) < length:
+                    items.append((yield from _wait_for(unpacker.unpack)))
+        return fields
+
     def _found(self, value: Any) -> tuple[bool, Any]:
+        if self._unpacker.tell() - self._begin > _KEPT_BYTES_MAX:
+            rest = self._unpacker.read_bytes(self.buffered)
+            self._unpacker, self._fed = self._new_unpacker(), len(rest)
+            self._unpacker.feed(rest)
         self._counter.items, self._begin = 0, self._unpacker.tell()
         return True, value
 
-    def next_raw(self, size: int) -> bytes | None:
-        """Returns exactly `size` raw bytes, or None if more are needed. Call it only between values."""
-        if size > self._limit:
-            raise WireError(f"raw bytes larger than {self._limit} bytes")
-        if self.buffered < size:
-            return None
-        data: bytes = self._unpacker.read_bytes(size)
-        self._begin += size
+    def next_raw(self, size_max: int) -> bytes:
+        """Returns up to `size_max` of the buffered bytes. Call it only between values."""
+        data: bytes = self._unpacker.read_bytes(min(size_max, self.buffered))
+        self._begin += len(data)
         return data
 
 
-class StreamSplitter:
-    """Splits a byte stream into msgpack values without decoding them.
-
-    It is for typed decoders (`msgspec.msgpack.Decoder`), which need the bytes of exactly one value. Every
-    byte is examined only once, however small the chunks are.
-    """
-
-    __slots__ = ("_buffer", "_limit", "_start", "_unpacker")
-
-    def __init__(self, value_bytes_max: int = _VALUE_BYTES_MAX, items_max: int = 1 << 24) -> None:
-        self._limit = value_bytes_max
-        self._buffer = bytearray()
-        self._start = 0
-        self._unpacker = msgpack.Unpacker(
-            raw=True,
-            max_buffer_size=value_bytes_max,
-            max_str_len=value_bytes_max,
-            max_bin_len=value_bytes_max,
-            max_array_len=items_max,
-            max_map_len=items_max,
-            max_ext_len=value_bytes_max,
-        )
-
-    @property
-    def buffered(self) -> int:
-        """The number of bytes that are fed and not taken yet."""
-        return len(self._buffer)
-
-    def feed(self, data: bytes) -> None:
-        """Adds bytes of the stream. Raises `WireError` if they exceed the limit."""
-        if len(self._buffer) + len(data) > self._limit:
-            raise WireError(f"msgpack value larger than {self._limit} bytes")
-        self._buffer += data
-        self._unpacker.feed(data)
-
-    def next(self) -> bytes | None:
-        """Returns the bytes of the next value, or None if more are needed."""
-        if not self._buffer:
-            return None
+def _wait_for(read: Callable[[], Any]) -> Steps[Any]:
+    while True:
         try:
-            self._unpacker.skip()
+            return read()
         except msgpack.OutOfData:
-            return None
-        except (ValueError, TypeError, OverflowError, RecursionError) as error:
-            raise WireError(f"malformed msgpack: {reason_of(error)}") from error
-        return self._cut(int(self._unpacker.tell()) - self._start)
-
-    def next_raw(self, size: int) -> bytes | None:
-        """Returns exactly `size` raw bytes, or None if more are needed. Call it only between values."""
-        if size > self._limit:
-            raise WireError(f"raw bytes larger than {self._limit} bytes")
-        if len(self._buffer) < size:
-            return None
-        self._unpacker.read_bytes(size)
-        return self._cut(size)
-
-    def _cut(self, size: int) -> bytes:
-        value = bytes(self._buffer[:size])
-        del self._buffer[:size]
-        self._start += size
-        return value
+            pass
+        yield

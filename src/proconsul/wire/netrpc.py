@@ -2,12 +2,12 @@
 
 A request is the map `{ServiceMethod, Seq}` and a body. A response is `{ServiceMethod, Seq, Error}` and a
 body. Messages have no length, so we find the end of a body by skipping one msgpack value (in C). Bodies stay
-bytes, and the layer that knows the method decodes them. A long body comes in parts, because joining them
-takes milliseconds, and the caller decides where that happens.
+bytes, and the layer that knows the method decodes them.
 """
 
 from __future__ import annotations
 
+import io
 import struct
 from collections.abc import Callable
 from functools import lru_cache
@@ -17,6 +17,7 @@ import msgpack
 import msgspec
 
 from proconsul.util.errors import WireError
+from proconsul.wire.msgpack import raw
 
 T = TypeVar("T")
 RpcHeader = dict[object, object]
@@ -35,7 +36,7 @@ _NOT_CONTAINERS = bytes({*range(256)} - {*range(0x80, 0xA0), *range(0xDC, 0xE0)}
 """All bytes that cannot begin a list or a map."""
 READ_BYTES = 8192
 PART_BYTES = 256 * 1024
-"""About this much of a body is copied in one call."""
+"""A longer body is written apart from its header, and a response in parts of this size."""
 _UNPACKER_BYTES = 49 * 1024
 """The memory of an unpacker with its first buffer."""
 
@@ -54,20 +55,20 @@ class TooLargeError(WireError):
 
 
 class RpcRequest(msgspec.Struct, frozen=True):
-    """One call. Together, `parts` are its body, which is one msgpack value."""
+    """One call. `body` is one msgpack value."""
 
     method: str
     seq: int
-    parts: list[bytes]
+    body: bytes
 
 
 class RpcResponse(msgspec.Struct, frozen=True):
-    """One response. If `error` is not empty, ignore the `parts` of its body."""
+    """One response. If `error` is not empty, ignore its `body`."""
 
     method: str
     seq: int
     error: str
-    parts: list[bytes]
+    body: bytes
 
 
 def encode_request(method: str, seq: int, body: bytes) -> bytes:
@@ -81,11 +82,11 @@ def encode_response(method: str, seq: int, body: bytes, error: str = "") -> byte
         text = error.encode("utf-8", "replace")[:HEADER_TEXT_BYTES_MAX]
         return (
             b"\x83\xa5Error"
-            + _raw(text)
+            + raw(text)
             + b"\xa3Seq\xcf"
             + _SEQ.pack(seq)
             + b"\xadServiceMethod"
-            + _raw(method.encode())
+            + raw(method.encode())
             + EMPTY_BODY
         )
     return b"".join((_RESPONSE_PREFIX, _SEQ.pack(seq), _response_suffix(method), body))
@@ -96,26 +97,16 @@ _RESPONSE_PREFIX = b"\x83\xa5Error\xa0\xa3Seq\xcf"
 
 @lru_cache(maxsize=512)
 def _request_prefix(method: str) -> bytes:
-    return b"\x82\xadServiceMethod" + _raw(method.encode()) + b"\xa3Seq\xcf"
+    return b"\x82\xadServiceMethod" + raw(method.encode()) + b"\xa3Seq\xcf"
 
 
 @lru_cache(maxsize=512)
 def _response_suffix(method: str) -> bytes:
-    return b"\xadServiceMethod" + _raw(method.encode())
-
-
-def _raw(data: bytes) -> bytes:
-    """Encodes a string in msgpack's old form, without str8, which Consul's codec cannot read."""
-    size = len(data)
-    if size < 32:
-        return bytes((0xA0 | size,)) + data
-    if size < 65536:
-        return b"\xda" + struct.pack(">H", size) + data
-    return b"\xdb" + struct.pack(">I", size) + data
+    return b"\xadServiceMethod" + raw(method.encode())
 
 
 class _Limits(NamedTuple):
-    """The sizes of a message, of its header, of its body by method, and of one string in the body."""
+    """The sizes of a message, of its header, and of its body by method."""
 
     bytes_max: int
     header_bytes_max: int
@@ -141,9 +132,8 @@ class _Splitter:
         self._unpacker: msgpack.Unpacker | None = None
         """Exists only while an unfinished message needs it, because a peer may open thousands of streams."""
         self._pending = bytearray()
-        self._parts: list[bytes] = []
-        """The beginning of a long body. Its rest is in `_pending`."""
-        self._parts_bytes = 0
+        self._body = io.BytesIO()
+        """The beginning of the body. Unlike a `bytearray`, it becomes `bytes` without a copy."""
         self._base = 0
         """How many bytes the unpacker has used before the first byte in `_pending`."""
         self._header: RpcHeader | None = None
@@ -171,13 +161,13 @@ class _Splitter:
     @property
     def held_bytes(self) -> int:
         return (
-            self._parts_bytes
+            self._body.tell()
             + len(self._pending)
             + (0 if self._unpacker is None else _UNPACKER_BYTES)
         )
 
     def feed(self, data: bytes) -> None:
-        if self._parts_bytes + len(self._pending) + len(data) > self._bytes_max + 65536:
+        if self._body.tell() + len(self._pending) + len(data) > self._bytes_max + 65536:
             raise WireError(f"RPC message is larger than {self._bytes_max} bytes")
         self._pending += data
         if self._unpacker is not None:
@@ -187,11 +177,16 @@ class _Splitter:
         if end - self._base > self._header_bytes_max:
             raise WireError(f"RPC header is larger than {self._header_bytes_max} bytes")
 
-    def _check_body(self, header: RpcHeader, end: int) -> None:
+    def _take_body(self, header: RpcHeader, end: int) -> None:
+        """Moves the body's bytes up to the position `end` from `_pending` to `_body`."""
         if self._bytes_max_of is not None and end - self._body_start > self._body_max:
             raise TooLargeError(_text(header, "ServiceMethod"), _seq(header), self._body_max)
+        start, stop = max(self._body_start - self._base, 0), end - self._base
+        self._body.write(memoryview(self._pending)[start:stop])
+        del self._pending[:stop]
+        self._base = end
 
-    def next(self) -> tuple[RpcHeader, list[bytes]] | None:
+    def next(self) -> tuple[RpcHeader, bytes] | None:
         """Returns the next pair; None if more bytes are needed."""
         if not self._pending:
             return None
@@ -213,34 +208,17 @@ class _Splitter:
             if self._header is None:
                 self._check_header(self._base + len(self._pending))
             else:
-                self._keep_unfinished(self._header)
+                self._take_body(self._header, self._base + len(self._pending))
             return None
         except (ValueError, TypeError, OverflowError) as error:
             # FormatError, StackError (more than 1,024 levels) and exceeded limits are ValueErrors.
             raise WireError(f"malformed RPC message: {error or type(error).__name__}") from error
-        end = unpacker.tell()
-        self._check_body(self._header, end)
-        self._take_part(end)
+        self._take_body(self._header, unpacker.tell())
         if not self._pending:
             self._unpacker, self._base = None, 0
-        pair = self._header, self._parts
-        self._header, self._parts, self._parts_bytes = None, [], 0
+        pair = self._header, self._body.getvalue()
+        self._header, self._body = None, io.BytesIO()
         return pair
-
-    def _keep_unfinished(self, header: RpcHeader) -> None:
-        """Checks and keeps the beginning of a body."""
-        end = self._base + len(self._pending)
-        self._check_body(header, end)
-        if len(self._pending) >= PART_BYTES:
-            self._take_part(end)
-
-    def _take_part(self, end: int) -> None:
-        """Moves the body's bytes up to the position `end` from `_pending` to `_parts`."""
-        start, stop = max(self._body_start - self._base, 0), end - self._base
-        self._parts.append(bytes(memoryview(self._pending)[start:stop]))
-        self._parts_bytes += stop - start
-        del self._pending[:stop]
-        self._base = end
 
 
 class MessageDecoder(Generic[T]):
@@ -249,7 +227,7 @@ class MessageDecoder(Generic[T]):
     `request_decoder` and `response_decoder` create it.
     """
 
-    def __init__(self, build: Callable[[_ParsedHeader, list[bytes]], T], limits: _Limits) -> None:
+    def __init__(self, build: Callable[[_ParsedHeader, bytes], T], limits: _Limits) -> None:
         self._build, self._limits = build, limits
         self._splitter = _Splitter(limits)
         self._short: T | None = None
@@ -283,7 +261,7 @@ class MessageDecoder(Generic[T]):
             bytes_max = bytes_max_of(header.service_method)
         if len(body) > bytes_max or len(data) - len(body) > header_bytes_max:
             return False
-        self._short = self._build(header, [data[-len(body) :]])
+        self._short = self._build(header, data[-len(body) :])
         return True
 
     def next(self) -> T | None:
@@ -292,11 +270,11 @@ class MessageDecoder(Generic[T]):
             return None
         message, self._short = self._short, None
         if message is None and (pair := self._splitter.next()) is not None:
-            fields, parts = pair
+            fields, body = pair
             header = _ParsedHeader(
                 _text(fields, "ServiceMethod"), _seq(fields), _text(fields, "Error")
             )
-            message = self._build(header, parts)
+            message = self._build(header, body)
         self.idle = self._splitter.idle
         return message
 
@@ -317,12 +295,12 @@ def response_decoder(bytes_max: int = MESSAGE_BYTES_MAX) -> MessageDecoder[RpcRe
     return MessageDecoder(_response, _Limits(bytes_max, 2 * HEADER_TEXT_BYTES_MAX))
 
 
-def _request(header: _ParsedHeader, parts: list[bytes]) -> RpcRequest:
-    return RpcRequest(header.service_method, header.seq, parts)
+def _request(header: _ParsedHeader, body: bytes) -> RpcRequest:
+    return RpcRequest(header.service_method, header.seq, body)
 
 
-def _response(header: _ParsedHeader, parts: list[bytes]) -> RpcResponse:
-    return RpcResponse(header.service_method, header.seq, header.error, parts)
+def _response(header: _ParsedHeader, body: bytes) -> RpcResponse:
+    return RpcResponse(header.service_method, header.seq, header.error, body)
 
 
 def _text(header: RpcHeader, key: str) -> str:

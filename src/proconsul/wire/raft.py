@@ -36,6 +36,9 @@ ENTRY_BYTES_MAX: Final = 16 << 20
 _CONFIGURATION_BYTES_MAX: Final = 256 << 10
 """The limit for a list of servers, which is decoded in one call."""
 
+_FIELD_BYTES_MAX: Final = 512 << 10
+"""The limit for all strings except the data of entries."""
+
 ENTRIES_MAX: Final = 1024
 """The limit for one AppendEntries. Consul sends 64, and hashicorp/raft allows at most 1,024."""
 
@@ -369,6 +372,13 @@ def _fields(value: Any) -> dict[bytes, Any]:
     return value
 
 
+def short_bytes(value: Any) -> bytes:
+    """Converts an unpacked string that is not the data of an entry. Raises `WireError` if it is too long."""
+    if len(data := as_bytes(value)) > _FIELD_BYTES_MAX:
+        raise WireError(f"raft message: a string of {len(data)} bytes is too long")
+    return data
+
+
 def _flag(value: Any) -> bool:
     if value is None or isinstance(value, bool):
         return bool(value)
@@ -404,7 +414,11 @@ def _entries(value: Any) -> tuple[Entry, ...] | None:
         return None
     if not isinstance(value, list) or len(value) > ENTRIES_MAX:
         raise WireError("raft AppendEntries: Entries is no list, or too long")
-    return tuple(map(_entry, value))
+    entries = tuple(map(_entry, value))
+    for entry in entries:
+        if len(entry.data) > ENTRY_BYTES_MAX or len(entry.extensions) > _FIELD_BYTES_MAX:
+            raise WireError(f"raft AppendEntries: entry {entry.index} is too long")
+    return entries
 
 
 _LOG_TYPES: Final[dict[int, LogType]] = {int(kind): kind for kind in LogType}
@@ -414,8 +428,8 @@ _BITS: Final = {"ProtocolVersion": 31, "SnapshotVersion": 31, "Size": 63}
 _DECODERS: Final[dict[str, Callable[[Any], Any]]] = {
     "int": as_uint,
     "bool": _flag,
-    "bytes": as_bytes,
-    "bytes | None": lambda value: None if value is None else as_bytes(value),
+    "bytes": short_bytes,
+    "bytes | None": lambda value: None if value is None else short_bytes(value),
     "tuple[Entry, ...] | None": _entries,
 }
 """The decoders by the annotations of the fields."""

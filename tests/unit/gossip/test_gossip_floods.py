@@ -8,7 +8,7 @@ import random
 from itertools import pairwise
 
 import pytest
-from scheduling import use_clock
+from scheduling import one_step_at_a_time, use_clock
 from test_gossip_pool import World, eventually, run
 
 from proconsul.gossip import relay
@@ -17,7 +17,7 @@ from proconsul.gossip.core.serf import MemberEventKind as Kind
 from proconsul.gossip.relay import EventRelay, PoolEvent
 from proconsul.net.stream import memory_pair
 from proconsul.runtime.clients import client
-from proconsul.runtime.scheduler import SLICE_S
+from proconsul.runtime.scheduler import SLICE_S, running_scheduler
 from proconsul.testing.virtual_time import VirtualTimeLoop
 from proconsul.wire import serf as wire
 from proconsul.wire.memberlist_packet import make_compound
@@ -33,11 +33,13 @@ def relayed(events: list[PoolEvent]) -> list[PoolEvent]:
     heard: list[PoolEvent] = []
 
     async def test() -> None:
-        events_relay = EventRelay(heard.append, logging.getLogger("test"), slice_s=0.0)
+        events_relay = EventRelay(heard.append, logging.getLogger("test"))
+        one_step_at_a_time()
+        running_scheduler().has_time()  # begins the slice, which the first event then exceeds
         for event in events:
             events_relay.put(event)
         await asyncio.sleep(0)
-        assert len(heard) == 2
+        assert len(heard) < len(events)
         await events_relay.drain()
 
     asyncio.run(test())

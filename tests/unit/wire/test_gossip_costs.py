@@ -7,7 +7,8 @@ import pytest
 from proconsul.util.errors import WireError
 from proconsul.wire.memberlist import COSTS, MessageCost, MessageKind
 from proconsul.wire.memberlist_packet import make_compound, unwrap_packet
-from proconsul.wire.memberlist_stream import StreamReader, encode_user_stream
+from proconsul.wire.memberlist_stream import StreamReader
+from proconsul.wire.msgpack import pack
 
 
 def test_only_wrappers_have_no_cost_class() -> None:
@@ -33,4 +34,4 @@ def test_a_message_about_one_member_has_4_kib_at_most(kind: int) -> None:
 
 def test_a_large_message_for_serf_is_refused_by_its_header() -> None:
     with pytest.raises(WireError, match="too large"):
-        StreamReader().feed(encode_user_stream(bytes(65 << 10))[:30])
+        StreamReader().feed(b"\x08" + pack({"UserMsgLen": 65 << 10}))

@@ -25,7 +25,6 @@ from proconsul.wire.memberlist_stream import (
     UserMessage,
     encode_error,
     encode_push_pull,
-    encode_user_stream,
     wrap_stream,
 )
 
@@ -148,7 +147,7 @@ def test_stream_round_trip(compress: bool, encrypt: int | None, step: int) -> No
 
 
 def test_other_stream_messages() -> None:
-    assert StreamReader().feed(encode_user_stream(b"hello")) == UserMessage(b"hello")
+    assert StreamReader().feed(b"\x08\x81\xaaUserMsgLen\x05hello") == UserMessage(b"hello")
     assert StreamReader().feed(encode_error("no")) == ErrorReply("no")
 
 

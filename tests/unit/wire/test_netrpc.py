@@ -9,7 +9,6 @@ import pytest
 
 from proconsul.util.errors import WireError
 from proconsul.wire.netrpc import (
-    PART_BYTES,
     RpcRequest,
     RpcResponse,
     encode_request,
@@ -21,12 +20,12 @@ from proconsul.wire.netrpc import (
 GOLDEN_RESPONSES = {
     "leader": (
         b"\x83\xa5Error\xa0\xa3Seq\x01\xadServiceMethod\xadStatus.Leader\xaf127.0.0.1:21930",
-        RpcResponse("Status.Leader", 1, "", [b"\xaf127.0.0.1:21930"]),
+        RpcResponse("Status.Leader", 1, "", b"\xaf127.0.0.1:21930"),
     ),
     "error": (
         b"\x83\xa5Error\xbfrpc: can't find service Foo.Bar"
         b"\xa3Seq\xcc\xc8\xadServiceMethod\xa7Foo.Bar\x80",
-        RpcResponse("Foo.Bar", 200, "rpc: can't find service Foo.Bar", [b"\x80"]),
+        RpcResponse("Foo.Bar", 200, "rpc: can't find service Foo.Bar", b"\x80"),
     ),
 }
 
@@ -49,10 +48,10 @@ def test_request_bytes() -> None:
 
 def test_pipelined_requests_in_any_chunks() -> None:
     requests = [
-        RpcRequest(f"KVS.Get{i}", i, [b"\xdb" + (i * 1000).to_bytes(4, "big") + b"x" * (i * 1000)])
+        RpcRequest(f"KVS.Get{i}", i, b"\xdb" + (i * 1000).to_bytes(4, "big") + b"x" * (i * 1000))
         for i in range(5)
     ]
-    data = b"".join(encode_request(each.method, each.seq, *each.parts) for each in requests)
+    data = b"".join(encode_request(each.method, each.seq, each.body) for each in requests)
     for size in (1, 7, 64, len(data)):
         decoder = request_decoder()
         got = []
@@ -65,7 +64,7 @@ def test_pipelined_requests_in_any_chunks() -> None:
 
 
 @pytest.mark.parametrize("received_bytes", [1000, 65536])
-def test_a_long_body_is_never_copied_in_one_call(received_bytes: int) -> None:
+def test_a_long_body_is_counted_while_it_arrives(received_bytes: int) -> None:
     body = b"\xdd" + (1_000_000).to_bytes(4, "big") + bytes(n % 127 for n in range(1_000_000))
     data = encode_request("ACL.TokenBatchRead", 1, body) + encode_request("Status.Ping", 2, b"\x80")
     decoder, got = request_decoder(), []
@@ -73,8 +72,7 @@ def test_a_long_body_is_never_copied_in_one_call(received_bytes: int) -> None:
         assert got or decoder.held_bytes >= start - 100
         decoder.feed(data[start : start + received_bytes])
         got += iter(decoder.next, None)
-    assert [b"".join(request.parts) for request in got] == [body, b"\x80"]
-    assert max(map(len, got[0].parts)) <= PART_BYTES + received_bytes
+    assert [request.body for request in got] == [body, b"\x80"]
     assert decoder.held_bytes == 0
 
 
@@ -82,7 +80,7 @@ def test_errors_keep_their_text() -> None:
     decoder = response_decoder()
     text = "ACL not found ü" + "x" * 70000
     decoder.feed(encode_response("KVS.Get", 1 << 63, b"", text))
-    assert decoder.next() == RpcResponse("KVS.Get", 1 << 63, text, [b"\x80"])
+    assert decoder.next() == RpcResponse("KVS.Get", 1 << 63, text, b"\x80")
 
 
 @pytest.mark.parametrize(

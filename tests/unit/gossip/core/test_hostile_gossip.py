@@ -299,7 +299,7 @@ def read(reader: StreamReader, data: bytes) -> tuple[int, PushPull]:
 
 
 @pytest.mark.parametrize("version", [0, 1])
-def test_a_large_stream_is_decrypted_in_steps_with_each_key(version: int) -> None:
+def test_a_large_stream_is_decrypted_with_one_key_in_each_step(version: int) -> None:
     old, new, state = b"o" * 16, b"n" * 32, random.Random(1).randbytes(2 << 20)
     message = encode_push_pull(False, [], state)
     data = wrap_stream(
@@ -307,7 +307,7 @@ def test_a_large_stream_is_decrypted_in_steps_with_each_key(version: int) -> Non
     )
     at_first, found = read(StreamReader(Keyring(new)), data)
     assert found.user_state == state
-    assert read(StreamReader(Keyring(old, (new,))), data)[0] >= at_first + 8
+    assert read(StreamReader(Keyring(old, (new,))), data)[0] >= at_first + 1
     with pytest.raises(WireError, match="No installed keys"):
         read(StreamReader(Keyring(new)), data[:-100] + bytes(1) + data[-99:])
 

@@ -29,6 +29,7 @@ from proconsul.util.errors import ConfigError
 from proconsul.wire import memberlist as ml
 from proconsul.wire.memberlist_packet import unwrap_packet
 from proconsul.wire.memberlist_stream import PushPull, encode_push_pull, wrap_stream
+from proconsul.wire.msgpack import pack
 
 _VERSIONS = b"\1\5\2\2\5\4"
 
@@ -418,7 +419,9 @@ def test_join_times_out() -> None:
 def test_user_messages() -> None:
     world = _World("ab")
     assert world["a"].send_user("b", b"datagram", world.net.now)
-    assert world["a"].send_user_reliable("b", b"stream" * 5000, world.net.now)
+    world["b"].stream_accepted(999, _SOURCE, world.net.now)
+    message = b"\x08" + pack({"UserMsgLen": 30_000}) + b"stream" * 5000
+    world["b"].stream_data(999, message, world.net.now)
     assert not world["a"].send_user("nobody", b"x", world.net.now)
     world.delegates["a"].broadcasts = [b"rumour"]
     world.net.pump(world.hosts["a"])

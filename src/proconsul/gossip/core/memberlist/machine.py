@@ -188,15 +188,6 @@ class Memberlist:
         self._packets.send_alone(node, address, bytes((MessageKind.USER,)) + data)
         return True
 
-    def send_user_reliable(self, node: str, data: bytes, now: float) -> bool:
-        """Sends a user message of any size over a stream. Returns False if `node` is not known."""
-        self._now = now
-        known = self._membership.nodes.get(node)
-        if known is None:
-            return False
-        self._streams.user_message(node, known.address, data, now, self._log_failure)
-        return True
-
     # --- inputs ----------------------------------------------------------------------------------
 
     def handle_packet(self, data: bytes, source: Address, now: float) -> None:

@@ -6,6 +6,8 @@ import logging
 from collections import Counter, deque
 from collections.abc import Callable
 
+from msgspec import Struct
+
 from proconsul.gossip.core.memberlist.config import MemberlistConfig
 from proconsul.gossip.core.memberlist.membership import Membership
 from proconsul.gossip.core.memberlist.packets import Sealer
@@ -31,7 +33,6 @@ from proconsul.wire.memberlist_stream import (
     UserMessage,
     compress_message,
     encode_error,
-    encode_user_stream,
     wrap_stream,
 )
 
@@ -40,7 +41,7 @@ ACCEPTED_MAX = 128
 _BUFFERED_BYTES_MAX = 64 << 20
 """The limit for all accepted streams together."""
 _PAUSE_S = 0.004
-"""The pause between two read steps, which take up to 2 ms each."""
+"""The pause between two read steps, which usually take up to 2 ms each."""
 _WRITING_PAUSE_S = 0.001
 """The pause between two steps of encoding our table. Many members may wait for it when they join."""
 _NAMES_REQUIRED = "memberlist: node names are required by configuration but one was not provided"
@@ -49,42 +50,27 @@ Done = Callable[[str | None], None]
 OnMessage = Callable[[StreamMessage], str | None]
 
 
-class _Session:
+class _Session(Struct):
     """One open stream."""
 
-    __slots__ = (
-        "done", "ended", "held", "join", "on_message", "peer", "reader", "request", "timer", "work",
-        "writing",
-    )  # fmt: skip
-
-    def __init__(
-        self,
-        peer: str,
-        reader: StreamReader,
-        timer: Timer,
-        request: bytes | None = None,
-        on_message: OnMessage | None = None,
-        done: Done | None = None,
-        join: bool | None = None,
-    ) -> None:
-        self.peer = peer
-        self.reader = reader
-        self.timer = timer
-        self.request = request
-        """The message to write once connected; b"" for a push/pull, and None for an accepted stream."""
-        self.on_message = on_message
-        """Checks the response and returns an error message or None. None if no response is expected."""
-        self.done = done
-        self.ended = False
-        """True if the peer has closed its side."""
-        self.join = join
-        """For an outgoing push/pull: True if it is for a join. None for all other streams."""
-        self.work: Steps[None] | None = None
-        """The encoding of our table or the merging of the peer's, while it lasts."""
-        self.writing = False
-        """True while `work` encodes our table."""
-        self.held = 0
-        """This stream's part of `Streams._buffered`."""
+    peer: str
+    reader: StreamReader
+    timer: Timer
+    request: bytes | None = None
+    """The message to write once connected; b"" for a push/pull, and None for an accepted stream."""
+    on_message: OnMessage | None = None
+    """Checks the response and returns an error message or None. None for an accepted stream."""
+    done: Done | None = None
+    join: bool | None = None
+    """For an outgoing push/pull: True if it is for a join. None for all other streams."""
+    ended: bool = False
+    """True if the peer has closed its side."""
+    work: Steps[None] | None = None
+    """The encoding of our table or the merging of the peer's, while it lasts."""
+    writing: bool = False
+    """True while `work` encodes our table."""
+    held: int = 0
+    """This stream's part of `Streams._buffered`."""
 
 
 class Streams:
@@ -140,12 +126,7 @@ class Streams:
             ok()
             return None
 
-        self._open(node.name, node.address, deadline, encode_ping(ping), check_ack, _ignore_error)
-
-    def user_message(self, node: str, address: Address, data: bytes, now: float, done: Done) -> int:
-        """Sends a user message of any size. `done` is called when it is written."""
-        deadline = now + self._config.tcp_timeout_s
-        return self._open(node, address, deadline, encode_user_stream(data), None, done)
+        self._open(node.name, node.address, deadline, encode_ping(ping), check_ack)
 
     # --- inputs --------------------------------------------------------------------------------
 
@@ -184,8 +165,6 @@ class Streams:
             self._work(sid, session, session.work, now)
             return
         self._write(sid, session.request)
-        if session.on_message is None:
-            self._close(sid, None)
 
     def data(self, sid: int, data: bytes, now: float) -> None:
         """Handles bytes from a stream. Those of a closed stream are ignored."""
@@ -253,10 +232,10 @@ class Streams:
                 self._continue_later(sid, now)
             if not others:
                 self._work(sid, session, session.work, now)
-        elif incoming:
+        elif session.on_message is None:
             self._close(sid, self._serve(sid, message))
         else:
-            self._close(sid, session.on_message(message) if session.on_message else None)
+            self._close(sid, session.on_message(message))
 
     def _work(self, sid: int, session: _Session, work: Steps[None], now: float) -> None:
         """Runs the next step of `work`. Our table is encoded for one peer after the other."""
@@ -288,8 +267,8 @@ class Streams:
         address: Address,
         deadline: float,
         request: bytes,
-        on_message: OnMessage | None,
-        done: Done,
+        on_message: OnMessage,
+        done: Done | None = None,
         join: bool | None = None,
     ) -> int:
         self._last_sid += 2
@@ -368,7 +347,3 @@ class Streams:
         if incoming:
             yield from self._write_table(sid, session, join)
         self._close(sid, (yield from self._tables.merge(message, join, solicited=not incoming)))
-
-
-def _ignore_error(error: str | None) -> None:
-    """Ignores the error of a ping over a stream, because the probe reports the failure."""

@@ -39,7 +39,6 @@ class Serf:
         self._joins: set[int] = set()
         self._timers: dict[str, float] = {}
         self._leave_sent = False
-        self._reaping: Steps[None] | None = None
 
     # --- inputs from the network ----------------------------------------------------------------
 
@@ -228,7 +227,9 @@ class Serf:
         config = self.config
         match name:
             case "reap":
-                self._reap()
+                has_more = self.roster.reap(self.node.now)
+                pause_s = _REAPING_PAUSE_S if has_more else config.reap_interval_s
+                self._timers["reap"] = self.node.now + pause_s
             case "reconnect":
                 if self.node.state is SerfState.ALIVE:
                     self.rejoiner.reconnect()
@@ -244,17 +245,6 @@ class Serf:
             case _:
                 self.node.state = SerfState.LEFT
                 self.node.emit(LeaveDone())
-
-    def _reap(self) -> None:
-        """Runs the next step of reaping, and sets the timer for the step or the round after it."""
-        now = self.node.now
-        self._reaping = self._reaping or self.roster.reap(now)
-        self._timers["reap"] = now + _REAPING_PAUSE_S
-        try:
-            next(self._reaping)
-        except StopIteration:
-            self._reaping = None
-            self._timers["reap"] = now + self.config.reap_interval_s
 
     def take_outputs(self) -> list[Output]:
         """Returns the outputs in the order to execute them, and clears the list."""

@@ -29,14 +29,11 @@ from proconsul.gossip.core.serf.config import SerfConfig
 from proconsul.gossip.core.serf.events import MemberEvent, MemberEventKind
 from proconsul.gossip.core.serf.member import Member, MemberStatus
 from proconsul.util.address import host_port
-from proconsul.util.steps import Steps
 
 INTENTS_MAX = 4096
 """Intents that are kept for unknown names. Invented names must not fill the memory."""
 ERASED_PER_STEP = 16
 """How many members are forgotten in one step. Each causes a line in the log and an event."""
-_LOOKS_PER_ERASURE = 32
-"""Forgetting a member takes about as long as looking at this many."""
 
 
 class IntentKind(Enum):
@@ -256,25 +253,29 @@ class Roster:
             if state and state.member.status in {MemberStatus.LEAVING, MemberStatus.LEFT}:
                 self._erase(name, state, "forced")
 
-    def reap(self, now: float) -> Steps[None]:
-        """Forgets members that have been gone for too long, and old intents."""
-        config, looks = self._config, 0
-        for table, timeout_s in (
+    def reap(self, now: float) -> bool:
+        """Forgets old intents, and a few members that have been gone for too long.
+
+        Returns True if there may be more such members.
+        """
+        config = self._config
+        timeouts = (
             (self._failed, config.reconnect_timeout_s),
             (self._left, config.tombstone_timeout_s),
-        ):
-            for name in list(table):
-                looks += 1
-                state = table.get(name)  # it may have returned between two steps
-                if state is not None and now - state.gone_at > timeout_s:
-                    self._erase(name, state)
-                    looks += _LOOKS_PER_ERASURE
-                if looks >= ERASED_PER_STEP * _LOOKS_PER_ERASURE:
-                    looks = 0
-                    yield
+        )
+        expired = (
+            (name, state)
+            for table, timeout_s in timeouts
+            for name, state in table.items()
+            if now - state.gone_at > timeout_s
+        )
+        batch = dict(islice(expired, ERASED_PER_STEP))
+        for name, state in batch.items():
+            self._erase(name, state)
         horizon = now - config.recent_intent_timeout_s
         for name in [name for name, i in self._intents.items() if i.received_at < horizon]:
             del self._intents[name]
+        return len(batch) == ERASED_PER_STEP
 
     def _prune(self, name: str, state: _State, now: float) -> None:
         if state.member.status is MemberStatus.LEAVING:

@@ -30,7 +30,6 @@ from proconsul.gossip.core.serf.lamport import LamportClock, RecentRing
 from proconsul.gossip.core.serf.roster import ERASED_PER_STEP, INTENTS_MAX, IntentVerdict, Roster
 from proconsul.gossip.core.serf.snapshot import parse_address, replay
 from proconsul.util.errors import ConfigError, WireError
-from proconsul.util.steps import run_to_completion
 
 ALIVE, LEAVING, LEFT, FAILED = (
     MemberStatus.ALIVE,
@@ -106,7 +105,7 @@ def test_intents_wait_for_the_member_and_expire():
     assert book.roster.status_ltimes() == {"a": 6}, "peers get the time before the leave"
     assert book.roster.join_intent("a", 7, 0.0) is IntentVerdict.OLD
     book.roster.join_intent("b", 3, 0.0)
-    run_to_completion(book.roster.reap(301.0))
+    book.roster.reap(301.0)
     book.join("b")
     assert book.roster.status_ltimes()["b"] == 0
 
@@ -146,9 +145,9 @@ def test_reaping_by_reconnect_and_tombstone_timeouts():
     book.roster.leave_intent("left", 2, 0.0)
     for name in ("failed", "left"):
         book.roster.left(name, 0.0)
-    run_to_completion(book.roster.reap(50.5))
+    book.roster.reap(50.5)
     assert (book.status("failed"), book.status("left")) == (FAILED, None)
-    run_to_completion(book.roster.reap(100.5))
+    book.roster.reap(100.5)
     assert len(book.roster) == 0
     assert book.events[-1].kind is MemberEventKind.REAP
 
@@ -276,7 +275,7 @@ def test_very_many_members_are_reaped_a_few_at_a_time_and_one_that_returns_meanw
         book.join(f"m{number}")
         book.roster.left(f"m{number}", 0.0)
     sizes = [len(book.roster)]
-    for _ in book.roster.reap(11.0):
+    while book.roster.reap(11.0):
         book.join("m999", 11.0)
         sizes.append(len(book.roster))
     assert max(before - after for before, after in pairwise(sizes)) <= ERASED_PER_STEP

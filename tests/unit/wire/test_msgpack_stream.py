@@ -10,22 +10,21 @@ from hypothesis import strategies as st
 
 from proconsul.util.errors import WireError
 from proconsul.wire import msgpack
-from proconsul.wire.msgpack_long import LongList
 from proconsul.wire.msgpack_stream import StreamDecoder
+from proconsul.wire.raft import ENTRY_BYTES_MAX, RpcType, decode_request
 
-ENTRIES = LongList(b"Entries", 100, b"Data", 1 << 20)
 ONE_ENTRY = b"\x81\xa7Entries\x91"
 
 
 def new_decoder() -> StreamDecoder:
-    return StreamDecoder(items_max=4, text_bytes_max=128 << 10, long_list=ENTRIES)
+    return StreamDecoder(items_max=4, text_bytes_max=2 << 20, long_items_max=100)
 
 
 def decoded(data: bytes, chunk_bytes: int) -> list[object]:
     decoder, values = new_decoder(), []
     for at in range(0, len(data), chunk_bytes):
         decoder.feed(data[at : at + chunk_bytes])
-        while decoder.buffered and (result := decoder.next_map())[0]:
+        while decoder.buffered and (result := decoder.next_map(b"Entries"))[0]:
             values.append(result[1])
     return values
 
@@ -66,17 +65,32 @@ def test_no_other_list_may_be_announced_as_long(start: bytes) -> None:
         decoded(b"\x81" + start, 100)
 
 
-def test_a_text_above_the_limit_is_refused_when_it_is_announced() -> None:
-    with pytest.raises(WireError, match="a text of 1048577 bytes is too long"):
-        decoded(ONE_ENTRY + b"\x81\xa4Data\xdb\x00\x10\x00\x01", 100)
-
-
-@pytest.mark.parametrize(
-    "value", [{b"Leader": bytes(200_000)}, {b"Entries": [{b"Extensions": bytes(200_000)}]}]
-)
-def test_no_other_text_may_be_long(value: object) -> None:
+def test_a_string_above_the_limit_is_refused_before_its_end() -> None:
     with pytest.raises(WireError, match="too long"):
-        decoded(msgpack.pack(value), 10_000)
+        decoded(ONE_ENTRY + b"\x81\xa4Data\xdb\x01\0\0\0" + bytes(3 << 20), 10_000)
+
+
+def test_only_the_data_of_a_raft_entry_may_be_long() -> None:
+    decode_request(RpcType.APPEND_ENTRIES, {b"Entries": [{b"Data": bytes(ENTRY_BYTES_MAX)}]})
+    for fields in (
+        {b"Leader": bytes(600_000)},
+        {b"Entries": [{b"Extensions": bytes(600_000)}]},
+        {b"Entries": [{b"Data": bytes(ENTRY_BYTES_MAX + 1)}]},
+    ):
+        with pytest.raises(WireError, match="too long"):
+            decode_request(RpcType.APPEND_ENTRIES, fields)
+
+
+def test_the_buffer_of_a_long_string_is_freed_when_its_map_ends() -> None:
+    decoder, data = new_decoder(), msgpack.pack({b"Entries": [{b"Data": bytes(1 << 20)}]})
+    tracemalloc.start()
+    try:
+        decoder.feed(data + b"rest")
+        assert decoder.next_map(b"Entries")[0]
+        assert tracemalloc.get_traced_memory()[0] < 100_000
+    finally:
+        tracemalloc.stop()
+    assert decoder.next_raw(10) == b"rest"
 
 
 @pytest.mark.parametrize("head", [b"\xd9\x01", b"\xc4\x01", b"\xc5\0\x01", b"\xc6\0\0\0\x01"])
@@ -86,21 +100,14 @@ def test_the_text_may_have_the_types_of_newer_msgpack(head: bytes) -> None:
     ]
 
 
-def test_an_item_that_is_read_field_by_field_has_few_fields_and_each_once() -> None:
-    with pytest.raises(WireError, match="the field b'Data' appears twice"):
-        decoded(ONE_ENTRY + b"\xde\0\x02" + b"\xa4Data\xc0" * 2, 100)
-    with pytest.raises(WireError, match="a map has 9 fields"):
-        decoded(ONE_ENTRY + b"\x89" + b"\0\0" * 9, 100)
-
-
-def test_a_text_that_arrives_two_bytes_at_a_time_needs_no_more_memory_than_its_length() -> None:
+def test_a_text_that_arrives_two_bytes_at_a_time_needs_at_most_twice_its_length() -> None:
     decoder = new_decoder()
     decoder.feed(ONE_ENTRY + b"\x81\xa4Data\xdb\x00\x10\x00\x00")
     tracemalloc.start()
     try:
         for _ in range(20_000):
             decoder.feed(b"ab")
-            assert decoder.next_map() == (False, None)
-        assert tracemalloc.get_traced_memory()[0] < 60_000
+            assert decoder.next_map(b"Entries") == (False, None)
+        assert tracemalloc.get_traced_memory()[0] < 90_000
     finally:
         tracemalloc.stop()
