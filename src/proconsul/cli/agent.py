@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from proconsul import CONSUL_VERSION, VERSION
 from proconsul.cli.command import Command, err, out
-from proconsul.cli.errors import CommandError
+from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.agent_flags import agent_flags
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.config.load import load_parsed
@@ -87,12 +87,10 @@ def _validate(parsed: Parsed) -> int:
     if format_ not in ("", "hcl", "json"):
         raise CommandError("-config-format must be either 'hcl' or 'json'")
     flags = [part for path in parsed.args for part in ("-config-file", path)]
-    try:
+    with error_prefix("Config validation failed", ConfigError):
         loaded = load_config(
             [*flags, *(("-config-format", format_) if format_ else ())], to_run_here=False
         )
-    except ConfigError as error:
-        raise CommandError(f"Config validation failed: {error}") from None
     if not parsed["quiet"]:
         for warning in loaded.warnings:
             err(warning)

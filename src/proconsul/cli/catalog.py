@@ -5,9 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from proconsul.cli.command import (
-    CLIENT_FLAGS,
-    NAMESPACE_FLAGS,
-    SERVER_FLAGS,
+    API_FLAGS,
+    NAMESPACED_FLAGS,
     Command,
     columnize,
     connect,
@@ -16,7 +15,7 @@ from proconsul.cli.command import (
     out,
     pairs,
 )
-from proconsul.cli.errors import CommandError
+from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 
 
@@ -35,10 +34,8 @@ def _query(parsed: Parsed, *names: str) -> dict[str, Any]:
 
 def _datacenters(parsed: Parsed) -> int:
     _no_arguments(parsed)
-    try:
+    with error_prefix("Error listing datacenters"):
         found = connect(parsed).get("/v1/catalog/datacenters")
-    except CommandError as error:
-        raise CommandError(f"Error listing datacenters: {error}") from None
     for datacenter in found:
         out(datacenter)
     return 0
@@ -51,11 +48,9 @@ def _nodes(parsed: Parsed) -> int:
         query["filter"] = load_data(parsed["filter"]).decode()
     service = parsed["service"]
     path = f"/v1/catalog/service/{service}" if service else "/v1/catalog/nodes"
-    try:
+    what = "nodes for service" if service else "nodes"
+    with error_prefix(f"Error listing {what}"):
         nodes = connect(parsed).get(path, query) or []
-    except CommandError as error:
-        what = "nodes for service" if service else "nodes"
-        raise CommandError(f"Error listing {what}: {error}") from None
     if not nodes:
         err("No nodes match the given query - try expanding your search.")
         return 0
@@ -85,16 +80,14 @@ def _services(parsed: Parsed) -> int:
     _no_arguments(parsed)
     client, node, query = connect(parsed), parsed["node"], _query(parsed)
     services: dict[str, list[str]] = {}
-    try:
+    what = "services for node" if node else "services"
+    with error_prefix(f"Error listing {what}"):
         if node:
             response = client.get(f"/v1/catalog/node/{node}", query)
             for service in ((response or {}).get("Services") or {}).values():
                 services.setdefault(service["Service"], []).extend(service["Tags"] or ())
         else:
             services = client.get("/v1/catalog/services", query) or {}
-    except CommandError as error:
-        what = "services for node" if node else "services"
-        raise CommandError(f"Error listing {what}: {error}") from None
     if not services:
         err("No services match the given query - try expanding your search.")
         return 0
@@ -118,7 +111,7 @@ Usage: proconsul catalog datacenters [options]
 
       $ proconsul catalog datacenters""",
     run=_datacenters,
-    flags=(*CLIENT_FLAGS, *SERVER_FLAGS),
+    flags=API_FLAGS,
 )
 
 NODES = Command(
@@ -136,8 +129,7 @@ Usage: proconsul catalog nodes [options]
         string_flag("near", "Sort by the distance from this node. _agent is the agent's own node."),
         _META,
         string_flag("service", "Only nodes that provide this service."),
-        *CLIENT_FLAGS,
-        *SERVER_FLAGS,
+        *API_FLAGS,
     ),
 )
 
@@ -154,8 +146,6 @@ Usage: proconsul catalog services [options]
         string_flag("node", "Only services of this node (id or name)."),
         _META,
         bool_flag("tags", "Show the tags beside each service."),
-        *CLIENT_FLAGS,
-        *SERVER_FLAGS,
-        *NAMESPACE_FLAGS,
+        *NAMESPACED_FLAGS,
     ),
 )

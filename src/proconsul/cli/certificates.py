@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
-from proconsul.cli.errors import CommandError, UsageError
+from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.reports import findings, printable, table
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.domain.held_certificates import KINDS, TOKEN
@@ -21,10 +21,8 @@ def _list(parsed: Parsed) -> int:
     kinds, horizon = set(parsed["kind"] or KINDS), _horizon(parsed["within"])
     if unknown := kinds.difference(KINDS):
         raise UsageError(f'Unknown kind "{min(unknown)}": use {", ".join(KINDS)}')
-    try:
+    with error_prefix("Error listing the certificates"):
         report = connect(parsed).get("/v1/internal/certificates")
-    except CommandError as error:
-        raise CommandError(f"Error listing the certificates: {error}") from None
     rows = report["Certificates"] = [
         row
         for row in report["Certificates"]

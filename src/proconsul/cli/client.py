@@ -15,7 +15,7 @@ from contextlib import closing, suppress
 from typing import IO, TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote, urlencode
 
-from proconsul.cli.errors import CommandError
+from proconsul.cli.errors import CommandError, error_prefix, os_reason
 from proconsul.config.goflags import Parsed, parse_bool
 from proconsul.util.defaults import HTTP_PORT
 
@@ -188,10 +188,8 @@ class Client:
 
     def node_name(self) -> str:
         """Returns the name of the agent's node. Raises `CommandError` with Consul's text."""
-        try:
+        with error_prefix("Error querying Consul agent"):
             return str(self.get("/v1/agent/self")["Config"]["NodeName"])
-        except CommandError as error:
-            raise CommandError(f"Error querying Consul agent: {error}") from None
 
     def download(self, path: str, out: IO[bytes], query: Query | None = None) -> Mapping[str, str]:
         """Writes the response of a GET to a file. Returns the headers by lower-case name."""
@@ -304,7 +302,7 @@ class Client:
         return f"{scheme}://{self.settings.address}{target}"
 
     def _why(self, error: OSError) -> str:
-        reason = (error.strerror or str(error)).lower()
+        reason = os_reason(error)
         if isinstance(error, ConnectionRefusedError | FileNotFoundError):
             network = "unix" if self.settings.scheme == "unix" else "tcp"
             call = "connect: " if error.strerror else ""

@@ -8,7 +8,7 @@ import textwrap
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from proconsul.cli.errors import CommandError
+from proconsul.cli.errors import CommandError, file_errors
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag
 
 if TYPE_CHECKING:
@@ -94,11 +94,13 @@ SERVER_FLAGS: tuple[Flag, ...] = (
 )
 """The flags that select which servers answer the agent."""
 
-NAMESPACE_FLAGS: tuple[Flag, ...] = (
-    string_flag("namespace", "A feature of Consul Enterprise. The value is sent unchanged."),
+API_FLAGS = (*CLIENT_FLAGS, *SERVER_FLAGS)
+NAMESPACE_FLAG = string_flag(
+    "namespace", "A feature of Consul Enterprise. The value is sent unchanged."
 )
+NAMESPACED_FLAGS = (*API_FLAGS, NAMESPACE_FLAG)
 
-_HTTP_NAMES = frozenset(f.name for f in (*CLIENT_FLAGS, *SERVER_FLAGS))
+_HTTP_NAMES = frozenset(f.name for f in API_FLAGS)
 
 
 def connect(parsed: Parsed) -> Client:
@@ -137,14 +139,9 @@ def pairs(items: Sequence[str], flag: str) -> dict[str, str]:
 def load_data(argument: str) -> bytes:
     """Returns the file of `@file`, standard input for `-`, or the argument. Raises CommandError."""
     if argument.startswith("@"):
-        try:
-            with open(argument[1:], "rb") as file:
-                return file.read()
-        except OSError as error:
-            raise CommandError(
-                f"Error! Failed to read file: open {argument[1:]}:"
-                f" {(error.strerror or str(error)).lower()}"
-            ) from None
+        path = argument[1:]
+        with file_errors("Error! Failed to read file", path), open(path, "rb") as file:
+            return file.read()
     if argument == "-":
         return sys.stdin.buffer.read()
     return argument.encode("utf-8", "surrogateescape")
@@ -158,11 +155,8 @@ def load_file(path: str) -> str:
         raise CommandError(
             "Failed to load data: Failed to load data: must specify a file path or '-' for stdin"
         )
-    try:
-        with open(path, encoding="utf-8", errors="surrogateescape") as file:
-            return file.read()
-    except OSError as error:
-        reason = (error.strerror or str(error)).lower()
-        raise CommandError(
-            f"Failed to load data: Failed to read file: open {path}: {reason}"
-        ) from None
+    with (
+        file_errors("Failed to load data: Failed to read file", path),
+        open(path, encoding="utf-8", errors="surrogateescape") as file,
+    ):
+        return file.read()

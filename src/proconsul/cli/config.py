@@ -5,22 +5,13 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any
 
-from proconsul.cli.command import (
-    CLIENT_FLAGS,
-    NAMESPACE_FLAGS,
-    SERVER_FLAGS,
-    Command,
-    connect,
-    load_file,
-    out,
-)
-from proconsul.cli.errors import CommandError
+from proconsul.cli.command import NAMESPACED_FLAGS, Command, connect, load_file, out
+from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
 
 if TYPE_CHECKING:
     from proconsul.domain.config_entries.kinds import ConfigEntry
 
-_API = (*CLIENT_FLAGS, *SERVER_FLAGS, *NAMESPACE_FLAGS)
 _OMITTED = frozenset({"Protocol", "Config", "Routes", "Splits", "Services"})
 """Fields that Consul's client omits if they are empty, although its servers return them."""
 
@@ -36,10 +27,8 @@ def _write(parsed: Parsed) -> int:
 
     named = f"{entry.kind}/{entry.name}"
     query = {"cas": str(parsed["modify-index"])} if parsed["cas"] else {}
-    try:
+    with error_prefix(f"Error writing config entry {named}"):
         response = connect(parsed).put("/v1/config", to_json(json_view(entry)), query)
-    except CommandError as error:
-        raise CommandError(f"Error writing config entry {named}: {error}") from None
     if b"true" not in response:
         raise CommandError(f"Config entry not updated: {named}")
     out(f"Config entry written: {named}")
@@ -56,14 +45,10 @@ def _decode(text: str) -> ConfigEntry:
 
     failed = "Failed to decode config entry input"
     format_ = "json" if text.lstrip().startswith("{") else "hcl"
-    try:
+    with error_prefix(f"{failed}: {failed}", SettingError):
         raw = parse_object(text, format_, "input")
-    except SettingError as error:
-        raise CommandError(f"{failed}: {failed}: {error}") from None
-    try:
+    with error_prefix(failed, ConfigEntryError, WeakDecodeError):
         return from_map(raw)
-    except (ConfigEntryError, WeakDecodeError) as error:
-        raise CommandError(f"{failed}: {error}") from None
 
 
 def _named(parsed: Parsed) -> tuple[str, str]:
@@ -75,12 +60,10 @@ def _named(parsed: Parsed) -> tuple[str, str]:
 
 def _read(parsed: Parsed) -> int:
     kind, name = _named(parsed)
-    try:
+    with error_prefix(f"Error reading config entry {kind}/{name}"):
         _empty(kind)
         response = connect(parsed).get(f"/v1/config/{kind}/{name}")
         text = _shown(response)
-    except CommandError as error:
-        raise CommandError(f"Error reading config entry {kind}/{name}: {error}") from None
     out(text)
     return 0
 
@@ -122,12 +105,8 @@ def _list(parsed: Parsed) -> int:
     kind = parsed["kind"]
     if not kind:
         raise CommandError("Must specify the -kind parameter")
-    try:
+    with error_prefix(f"Error listing config entries for kind {json.dumps(kind)}"):
         entries = connect(parsed).get(f"/v1/config/{kind}")
-    except CommandError as error:
-        raise CommandError(
-            f"Error listing config entries for kind {json.dumps(kind)}: {error}"
-        ) from None
     for entry in entries or ():
         out(entry.get("Name", kind))  # a kind with only one entry may omit its name
     return 0
@@ -135,10 +114,8 @@ def _list(parsed: Parsed) -> int:
 
 def _delete(parsed: Parsed) -> int:
     kind, name = _named(parsed)
-    try:
+    with error_prefix(f"Error deleting config entry {kind}/{name}"):
         connect(parsed).delete(f"/v1/config/{kind}/{name}")
-    except CommandError as error:
-        raise CommandError(f"Error deleting config entry {kind}/{name}: {error}") from None
     out(f"Config entry deleted: {kind}/{name}")
     return 0
 
@@ -161,7 +138,7 @@ Usage: proconsul config write [options] FILE
             "modify-index",
             "The ModifyIndex that -cas compares with. 0 means that the entry must not exist.",
         ),
-        *_API,
+        *NAMESPACED_FLAGS,
     ),
 )
 
@@ -173,7 +150,7 @@ Usage: proconsul config read [options] -kind KIND -name NAME
 
       $ proconsul config read -kind proxy-defaults -name global""",
     run=_read,
-    flags=(_KIND, _NAME, *_API),
+    flags=(_KIND, _NAME, *NAMESPACED_FLAGS),
 )
 
 LIST = Command(
@@ -184,7 +161,7 @@ Usage: proconsul config list [options] -kind KIND
 
       $ proconsul config list -kind service-defaults""",
     run=_list,
-    flags=(_KIND, *_API),
+    flags=(_KIND, *NAMESPACED_FLAGS),
 )
 
 DELETE = Command(
@@ -195,5 +172,5 @@ Usage: proconsul config delete [options] -kind KIND -name NAME
 
       $ proconsul config delete -kind service-defaults -name web""",
     run=_delete,
-    flags=(_KIND, _NAME, *_API),
+    flags=(_KIND, _NAME, *NAMESPACED_FLAGS),
 )

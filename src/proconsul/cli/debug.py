@@ -18,7 +18,7 @@ from typing import Any
 
 from proconsul.cli.client import Client
 from proconsul.cli.command import CLIENT_FLAGS, Command, connect, err, out
-from proconsul.cli.errors import CommandError
+from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, strings_flag
 from proconsul.util.goduration import format_duration, parse_duration
 
@@ -217,10 +217,8 @@ def _run(parsed: Parsed) -> int:
     if parsed.args:
         raise CommandError("==> debug: Too many arguments provided, expected 0")
     capture = _Capture(connect(parsed), parsed)
-    try:
+    with error_prefix("==> Capture validation failed"):
         version = capture.prepare()
-    except CommandError as error:
-        raise CommandError(f"==> Capture validation failed: {error}") from None
     status = capture.run(version)
     sys.stdout.flush()
     return status

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
-from proconsul.cli.errors import CommandError, UsageError
+from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.config.goflags import Parsed, string_flag
 
 FILTER_FLAGS = (
@@ -20,10 +20,8 @@ def check_filters(parsed: Parsed) -> dict[str, str]:
     from proconsul.domain.regexp import RegexpError, compile_regexp
 
     for name in ("node", "service", "tag"):
-        try:
+        with error_prefix(f"Failed to compile {name} filter regexp", RegexpError):
             compile_regexp(parsed[name])
-        except RegexpError as error:
-            raise CommandError(f"Failed to compile {name} filter regexp: {error}") from None
     if parsed["tag"] and not parsed["service"]:
         raise CommandError("Cannot provide tag filter without service filter.")
     return {name: parsed[name] for name in ("node", "service", "tag") if parsed[name]}
@@ -38,10 +36,8 @@ def _run(parsed: Parsed) -> int:
     client = connect(parsed)
     client.node_name()
     payload = parsed.args[0].encode("utf-8", "surrogateescape") if parsed.args else b""
-    try:
+    with error_prefix("Error firing event"):
         fired = client.put(f"/v1/event/fire/{parsed['name']}", payload, query)
-    except CommandError as error:
-        raise CommandError(f"Error firing event: {error}") from None
     out(f"Event ID: {json.loads(fired)['ID']}")
     return 0
 

@@ -11,8 +11,8 @@ import time
 from typing import Any
 
 from proconsul.cli.client import Client
-from proconsul.cli.command import CLIENT_FLAGS, SERVER_FLAGS, Command, connect, err, out
-from proconsul.cli.errors import CommandError, UsageError
+from proconsul.cli.command import API_FLAGS, Command, connect, err, out
+from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.cli.event import FILTER_FLAGS, check_filters
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag
 from proconsul.util.goduration import format_duration, parse_duration
@@ -43,10 +43,8 @@ class _Job:
 
     def run(self, filters: dict[str, str], foreign: dict[str, Any] | None) -> int:
         """Runs the command and returns the exit status."""
-        try:
+        with error_prefix("Failed to create session"):
             self._session = self._create_session(foreign)
-        except CommandError as error:
-            raise CommandError(f"Failed to create session: {error}") from None
         threading.Thread(target=self._renew, daemon=True).start()
         try:
             self.say(f"Created remote execution session: {self._session}")
@@ -85,21 +83,17 @@ class _Job:
 
     def _upload(self) -> None:
         key = f"{self._directory}/job"
-        try:
+        with error_prefix("Failed to create job file"):
             response = self._client.put(
                 f"/v1/kv/{key}", json.dumps(self._spec).encode(), {"acquire": self._session}
             )
-        except CommandError as error:
-            raise CommandError(f"Failed to create job file: {error}") from None
         if b"true" not in response:
             raise CommandError(f"Failed to create job file: failed to acquire key {key}")
 
     def _fire(self, filters: dict[str, str]) -> str:
         payload = {"Prefix": self._parsed["prefix"], "Session": self._session}
-        try:
+        with error_prefix("Failed to fire event"):
             fired = self._client.put("/v1/event/fire/_rexec", json.dumps(payload).encode(), filters)
-        except CommandError as error:
-            raise CommandError(f"Failed to fire event: {error}") from None
         return str(json.loads(fired)["ID"])
 
     def _clean(self) -> None:
@@ -205,10 +199,8 @@ def _run(parsed: Parsed) -> int:
     spec["Wait"] = int(parsed["wait"] * _NS)
     filters = check_filters(parsed)
     client = connect(parsed)
-    try:
+    with error_prefix("Error querying Consul agent"):
         about = client.get("/v1/agent/self")
-    except CommandError as error:
-        raise CommandError(f"Error querying Consul agent: {error}") from None
     job = _Job(client, parsed, spec)
     foreign = parsed["datacenter"] not in ("", about["Config"]["Datacenter"])
     if foreign:
@@ -250,7 +242,6 @@ Usage: proconsul exec [options] [-|command...]
             value_name="duration",
         ),
         bool_flag("verbose", "Print each step."),
-        *CLIENT_FLAGS,
-        *SERVER_FLAGS,
+        *API_FLAGS,
     ),
 )

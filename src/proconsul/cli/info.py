@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
-from proconsul.cli.errors import CommandError
+from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Parsed
 
 
 def run(parsed: Parsed) -> int:
     """Prints the field `Stats`, sorted."""
-    try:
+    with error_prefix("Error querying agent"):
         stats = connect(parsed).get("/v1/agent/self").get("Stats")
-    except CommandError as error:
-        raise CommandError(f"Error querying agent: {error}") from None
     if not isinstance(stats, dict):
         raise CommandError("Agent response did not contain 'Stats' key")
     for key, values in sorted(stats.items()):

@@ -7,20 +7,10 @@ from datetime import UTC, datetime
 from typing import Any
 
 from proconsul.cli.client import ApiError, Client
-from proconsul.cli.command import (
-    CLIENT_FLAGS,
-    SERVER_FLAGS,
-    Command,
-    columnize,
-    connect,
-    err,
-    out,
-    pairs,
-)
-from proconsul.cli.errors import CommandError
+from proconsul.cli.command import API_FLAGS, Command, columnize, connect, err, out, pairs
+from proconsul.cli.errors import CommandError, error_prefix, file_errors
 from proconsul.config.goflags import Parsed, bool_flag, strings_flag
 
-_API = (*CLIENT_FLAGS, *SERVER_FLAGS)
 _PATH = "/v1/connect/intentions"
 
 
@@ -70,10 +60,8 @@ class Finder:
             return args[0]
         if len(args) != 2:
             raise CommandError("Error: command requires exactly 1 or 2 arguments")
-        try:
+        with error_prefix("Error"):
             found = self.find(*args)
-        except CommandError as error:
-            raise CommandError(f"Error: {error}") from None
         if found is None:
             source, to = map(json.dumps, args)
             raise CommandError(
@@ -91,12 +79,8 @@ def _create(parsed: Parsed) -> int:
     for row in wanted:
         if parsed["replace"] and _replaced(client, finder, row):
             continue
-        try:
+        with error_prefix(f"Error creating intention {json.dumps(_describe(row))}"):
             client.post(_PATH, json.dumps(row).encode())
-        except CommandError as error:
-            raise CommandError(
-                f"Error creating intention {json.dumps(_describe(row))}: {error}"
-            ) from None
         out(f"Created: {_describe(row)}")
     return 0
 
@@ -120,14 +104,12 @@ def _from_args(parsed: Parsed) -> dict[str, Any]:
 def _from_files(paths: list[str]) -> list[dict[str, Any]]:
     found = []
     for path in paths:
-        try:
-            with open(path, encoding="utf-8") as file:
-                value = json.load(file)
-        except OSError as error:
-            reason = (error.strerror or str(error)).lower()
-            raise CommandError(f"Error: open {path}: {reason}") from None
-        except ValueError as error:
-            raise CommandError(f"Error: {path}: {error}") from None
+        with (
+            error_prefix(f"Error: {path}", ValueError),
+            file_errors("Error", path),
+            open(path, encoding="utf-8") as file,
+        ):
+            value = json.load(file)
         if not isinstance(value, dict):
             raise CommandError(f"Error: {path} does not hold an intention")
         found.append(value)
@@ -137,21 +119,14 @@ def _from_files(paths: list[str]) -> list[dict[str, Any]]:
 def _replaced(client: Client, finder: Finder, row: dict[str, Any]) -> bool:
     """Updates the intention between the same services. Returns False if there is none."""
     source, to = (json.dumps(_part(row, side)) for side in ("Source", "Destination"))
-    try:
+    with error_prefix(
+        f"Error looking up intention for replacement with source {source} and destination {to}"
+    ):
         old = finder.find(_part(row, "Source"), _part(row, "Destination"))
-    except CommandError as error:
-        raise CommandError(
-            f"Error looking up intention for replacement with source {source} "
-            f"and destination {to}: {error}"
-        ) from None
     if old is None:
         return False
-    try:
+    with error_prefix(f"Error replacing intention with source {source} and destination {to}"):
         client.put_json(f"{_PATH}/{old['ID']}", row)
-    except CommandError as error:
-        raise CommandError(
-            f"Error replacing intention with source {source} and destination {to}: {error}"
-        ) from None
     return True
 
 
@@ -192,10 +167,8 @@ def _local(text: str) -> str:
 
 def _list(parsed: Parsed) -> int:
     """Returns 2 if there are no intentions, as Consul does."""
-    try:
+    with error_prefix("Failed to retrieve the intentions list"):
         intentions = connect(parsed).get(_PATH)
-    except CommandError as error:
-        raise CommandError(f"Failed to retrieve the intentions list: {error}") from None
     if not intentions:
         err("There are no intentions.")
         return 2
@@ -214,10 +187,8 @@ def _match(parsed: Parsed) -> int:
         raise CommandError("Error: only one of -source or -destination may be specified")
     name = parsed.args[0]
     by = "source" if parsed["source"] else "destination"
-    try:
+    with error_prefix("Error matching the connection"):
         matches = connect(parsed).get(f"{_PATH}/match", {"by": by, "name": name})
-    except CommandError as error:
-        raise CommandError(f"Error matching the connection: {error}") from None
     for row in matches.get(name) or ():
         out(_describe(row))
     return 0
@@ -241,10 +212,8 @@ def _check(parsed: Parsed) -> int:
 def _delete(parsed: Parsed) -> int:
     client = connect(parsed)
     intention_id = Finder(client).id(parsed.args)
-    try:
+    with error_prefix("Error reading the intention"):
         client.delete(f"{_PATH}/{intention_id}")
-    except CommandError as error:
-        raise CommandError(f"Error reading the intention: {error}") from None
     out("Intention deleted.")
     return 0
 
@@ -267,7 +236,7 @@ Usage: proconsul intention create [options] -file FILE...
         bool_flag("file", "The arguments are files with intentions as JSON."),
         bool_flag("replace", "Replace an intention between the same services."),
         strings_flag("meta", "Metadata as key=value. May be repeated."),
-        *_API,
+        *API_FLAGS,
     ),
 )
 
@@ -280,7 +249,7 @@ Usage: proconsul intention get [options] ID
 
       $ proconsul intention get web db""",
     run=_get,
-    flags=_API,
+    flags=API_FLAGS,
 )
 
 LIST = Command(
@@ -292,7 +261,7 @@ Usage: proconsul intention list [options]
 
       $ proconsul intention list""",
     run=_list,
-    flags=_API,
+    flags=API_FLAGS,
 )
 
 MATCH = Command(
@@ -308,7 +277,7 @@ Usage: proconsul intention match [options] SRC|DST
     flags=(
         bool_flag("source", "The service is the source."),
         bool_flag("destination", "The service is the destination (default)."),
-        *_API,
+        *API_FLAGS,
     ),
 )
 
@@ -321,7 +290,7 @@ Usage: proconsul intention check [options] SRC DST
 
       $ proconsul intention check web db""",
     run=_check,
-    flags=_API,
+    flags=API_FLAGS,
 )
 
 DELETE = Command(
@@ -333,5 +302,5 @@ Usage: proconsul intention delete [options] ID
 
       $ proconsul intention delete web db""",
     run=_delete,
-    flags=_API,
+    flags=API_FLAGS,
 )

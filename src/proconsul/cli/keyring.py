@@ -9,14 +9,14 @@ from typing import Any
 
 from proconsul.cli.client import Client
 from proconsul.cli.command import CLIENT_FLAGS, Command, connect, err, out
-from proconsul.cli.errors import CommandError
+from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Flag, Parsed, bool_flag, parse_int, string_flag
 
 RELAY_FACTOR_MAX = 5
 _CHANGES = {
-    "install": ("POST", "Installing new gossip encryption key..."),
-    "use": ("PUT", "Changing primary gossip encryption key..."),
-    "remove": ("DELETE", "Removing gossip encryption key..."),
+    "install": "Installing new gossip encryption key...",
+    "use": "Changing primary gossip encryption key...",
+    "remove": "Removing gossip encryption key...",
 }
 
 
@@ -35,29 +35,20 @@ def _run(parsed: Parsed) -> int:
         )
     client = connect(parsed)
     query = {"relay-factor": str(parsed["relay-factor"])} if parsed["relay-factor"] else {}
-    try:
+    if parsed["local-only"]:
+        query["local-only"] = "true"
+    with error_prefix("error"):
         if actions[0] in _CHANGES:
             _change(client, actions[0], parsed[actions[0]], query)
         else:
-            _list(client, actions[0], {**query, **_local(parsed)})
-    except CommandError as error:
-        raise CommandError(f"error: {error}") from None
+            _list(client, actions[0], query)
     return 0
 
 
-def _local(parsed: Parsed) -> dict[str, str]:
-    return {"local-only": "true"} if parsed["local-only"] else {}
-
-
 def _change(client: Client, action: str, key: str, query: dict[str, str]) -> None:
-    method, text = _CHANGES[action]
-    out(f"==> {text}")
-    body = json.dumps({"Key": key}).encode()
-    send = {"POST": client.post, "PUT": client.put}
-    if method in send:
-        send[method]("/v1/operator/keyring", body, query)
-    else:
-        client.delete("/v1/operator/keyring", query, body)
+    out(f"==> {_CHANGES[action]}")
+    send = client.post if action == "install" else client.put if action == "use" else client.delete
+    send("/v1/operator/keyring", body=json.dumps({"Key": key}).encode(), query=query)
 
 
 def _list(client: Client, action: str, query: dict[str, str]) -> None:

@@ -6,24 +6,14 @@ import base64
 from typing import Any
 
 from proconsul.cli.client import Client
-from proconsul.cli.command import (
-    CLIENT_FLAGS,
-    NAMESPACE_FLAGS,
-    SERVER_FLAGS,
-    Command,
-    connect,
-    load_data,
-    out,
-    out_bytes,
-)
-from proconsul.cli.errors import CommandError
+from proconsul.cli.command import NAMESPACED_FLAGS, Command, connect, load_data, out, out_bytes
+from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
 from proconsul.util import gobase64
 
-_API = (*CLIENT_FLAGS, *SERVER_FLAGS, *NAMESPACE_FLAGS)
 
-
-def _one_key(parsed: Parsed) -> str:
+def key_argument(parsed: Parsed) -> str:
+    """Returns the only argument, or "" if there is none. Raises `CommandError`."""
     if len(parsed.args) > 1:
         raise CommandError(f"Too many arguments (expected 1, got {len(parsed.args)})")
     # No key starts with a slash, but people often write one.
@@ -31,7 +21,7 @@ def _one_key(parsed: Parsed) -> str:
 
 
 def _get(parsed: Parsed) -> int:
-    key = _one_key(parsed)
+    key = key_argument(parsed)
     if not key and not (parsed["recurse"] or parsed["keys"]):
         raise CommandError("Error! Missing KEY argument")
     client = connect(parsed)
@@ -97,10 +87,8 @@ def _put(parsed: Parsed) -> int:
     key = parsed.args[0]
     data = load_data(parsed.args[1]) if len(parsed.args) == 2 else b""
     if parsed["base64"]:
-        try:
+        with error_prefix("Error! Cannot base 64 decode data", ValueError):
             data = gobase64.decode(data.decode("latin-1"))
-        except ValueError as error:
-            raise CommandError(f"Error! Cannot base 64 decode data: {error}") from None
     if (parsed["acquire"] or parsed["release"]) and not parsed["session"]:
         raise CommandError("Error! Missing -session (required with -acquire and -release)")
     if parsed["cas"] and not parsed["modify-index"]:
@@ -121,11 +109,9 @@ def _put(parsed: Parsed) -> int:
     elif parsed["release"]:
         query["release"] = parsed["session"]
         done, refused = f"Lock released on: {key}", "Error! Did not release lock"
-    try:
+    what = f"Did not write to {key}" if parsed["cas"] else "Failed writing data"
+    with error_prefix(f"Error! {what}"):
         response = client.put(f"/v1/kv/{key}", data, query)
-    except CommandError as error:
-        what = f"Did not write to {key}" if parsed["cas"] else "Failed writing data"
-        raise CommandError(f"Error! {what}: {error}") from None
     if refused and b"true" not in response:
         raise CommandError(refused)
     out(f"Success! {done}")
@@ -133,7 +119,7 @@ def _put(parsed: Parsed) -> int:
 
 
 def _delete(parsed: Parsed) -> int:
-    key = _one_key(parsed)
+    key = key_argument(parsed)
     cas, recurse, index = parsed["cas"], parsed["recurse"], parsed["modify-index"]
     if not key and not recurse:
         raise CommandError("Error! Missing KEY argument")
@@ -152,10 +138,8 @@ def _delete(parsed: Parsed) -> int:
     elif cas:
         query["cas"] = str(index)
         failed = f"Error! Did not delete key {key}"
-    try:
+    with error_prefix(failed):
         response = connect(parsed).delete(f"/v1/kv/{key}", query)
-    except CommandError as error:
-        raise CommandError(f"{failed}: {error}") from None
     if cas and b"true" not in response:
         raise CommandError(f"{failed}: CAS failed")
     out(f"Success! {done}")
@@ -192,7 +176,7 @@ Usage: proconsul kv get [options] [KEY_OR_PREFIX]
         bool_flag("keys", "List the keys below the prefix, without values."),
         bool_flag("recurse", "List everything below the prefix."),
         string_flag("separator", "With -keys: list only up to this separator.", "/"),
-        *_API,
+        *NAMESPACED_FLAGS,
     ),
 )
 
@@ -224,7 +208,7 @@ Usage: proconsul kv put [options] KEY [DATA]
         _INDEX,
         bool_flag("release", "Release the lock that -session holds on the key."),
         string_flag("session", "Session for -acquire and -release."),
-        *_API,
+        *NAMESPACED_FLAGS,
     ),
 )
 
@@ -241,5 +225,10 @@ Usage: proconsul kv delete [options] KEY_OR_PREFIX
 
       $ proconsul kv delete -recurse web/""",
     run=_delete,
-    flags=(_CAS, _INDEX, bool_flag("recurse", "Delete all keys with this prefix."), *_API),
+    flags=(
+        _CAS,
+        _INDEX,
+        bool_flag("recurse", "Delete all keys with this prefix."),
+        *NAMESPACED_FLAGS,
+    ),
 )

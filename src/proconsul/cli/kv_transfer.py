@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import sys
 from typing import Any
 
 import msgspec
 
-from proconsul.cli.command import CLIENT_FLAGS, NAMESPACE_FLAGS, SERVER_FLAGS, Command, connect, out
-from proconsul.cli.errors import CommandError
+from proconsul.cli.command import NAMESPACED_FLAGS, Command, connect, load_data, out
+from proconsul.cli.errors import CommandError, error_prefix
+from proconsul.cli.kv import key_argument
 from proconsul.config.goflags import Parsed
 from proconsul.util import gobase64
-
-_API = (*CLIENT_FLAGS, *SERVER_FLAGS, *NAMESPACE_FLAGS)
 
 
 class _Entry(msgspec.Struct, omit_defaults=True):
@@ -34,13 +32,9 @@ class _Given(msgspec.Struct):
 
 
 def _export(parsed: Parsed) -> int:
-    if len(parsed.args) > 1:
-        raise CommandError(f"Too many arguments (expected 1, got {len(parsed.args)})")
-    prefix = parsed.args[0].removeprefix("/") if parsed.args else ""
-    try:
+    prefix = key_argument(parsed)
+    with error_prefix("Error querying Consul agent"):
         found = connect(parsed).get_or_none(f"/v1/kv/{prefix}", {"recurse": ""}) or []
-    except CommandError as error:
-        raise CommandError(f"Error querying Consul agent: {error}") from None
     from proconsul.domain.golang.json import to_json
 
     entries = [
@@ -66,40 +60,22 @@ def _data(parsed: Parsed) -> bytes:
     data: str = parsed.args[0]
     if not data:
         raise CommandError("Error! Empty DATA argument")
-    if data == "-":
-        return sys.stdin.buffer.read()
-    if not data.startswith("@"):
-        return data.encode("utf-8", "surrogateescape")
-    try:
-        with open(data[1:], "rb") as file:
-            return file.read()
-    except OSError as error:
-        raise CommandError(
-            f"Error! Failed to read file: open {data[1:]}: {(error.strerror or '').lower()}"
-        ) from None
+    return load_data(data)
 
 
 def _import(parsed: Parsed) -> int:
     data = _data(parsed)
     client = connect(parsed)
-    try:
+    with error_prefix("Cannot unmarshal data", msgspec.MsgspecError, UnicodeDecodeError):
         entries: list[_Given] = msgspec.json.decode(data, type=list[_Given] | None) or []
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise CommandError(f"Cannot unmarshal data: {error}") from None
     for entry in entries:
-        try:
+        with error_prefix(f"Error base 64 decoding value for key {entry.key}", ValueError):
             value = gobase64.decode(entry.value)
-        except ValueError as error:
-            raise CommandError(
-                f"Error base 64 decoding value for key {entry.key}: {error}"
-            ) from None
         query: dict[str, Any] = {"flags": str(entry.flags)} if entry.flags else {}
         if entry.namespace:
             query["ns"] = entry.namespace
-        try:
+        with error_prefix(f"Error! Failed writing data for key {entry.key}"):
             client.put(f"/v1/kv/{entry.key}", value, query)
-        except CommandError as error:
-            raise CommandError(f"Error! Failed writing data for key {entry.key}: {error}") from None
         out(f"Imported: {entry.key}")
     return 0
 
@@ -113,7 +89,7 @@ Usage: proconsul kv export [KEY_OR_PREFIX]
 
       $ proconsul kv export web/ > web-keys.json""",
     run=_export,
-    flags=_API,
+    flags=NAMESPACED_FLAGS,
 )
 
 IMPORT = Command(
@@ -126,5 +102,5 @@ Usage: proconsul kv import [DATA]
       $ proconsul kv import @web-keys.json
       $ proconsul kv export -datacenter dc1 web/ | proconsul kv import -datacenter dc2 -""",
     run=_import,
-    flags=_API,
+    flags=NAMESPACED_FLAGS,
 )

@@ -8,8 +8,8 @@ import threading
 from types import FrameType
 
 from proconsul.cli.children import exit_text, start
-from proconsul.cli.command import CLIENT_FLAGS, SERVER_FLAGS, Command, connect, err, out
-from proconsul.cli.errors import CommandError
+from proconsul.cli.command import API_FLAGS, Command, connect, err, out
+from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.cli.locking import InUseError, Lock, Lockable, Semaphore
 from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
 from proconsul.config.goflags import Flag, Parsed, bool_flag, parse_int, string_flag
@@ -111,10 +111,8 @@ class _Runner:
             child.wait()
 
     def _release(self, lock: Lockable) -> None:
-        try:
+        with error_prefix("Lock release failed"):
             lock.release()
-        except CommandError as error:
-            raise CommandError(f"Lock release failed: {error}") from None
         try:
             lock.cleanup()
             self.say("Cleanup succeeded")
@@ -191,7 +189,6 @@ Usage: proconsul lock [options] prefix child...
         ),
         bool_flag("verbose", "Print each step."),
         WAIT_FLAG,
-        *CLIENT_FLAGS,
-        *SERVER_FLAGS,
+        *API_FLAGS,
     ),
 )  # fmt: skip

@@ -10,13 +10,15 @@ import base64
 import json
 import threading
 import time
-from collections.abc import Callable
-from typing import Any, Protocol
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator
+from itertools import repeat
+from typing import Any
 
 from typing_extensions import override
 
 from proconsul.cli.client import ApiError, Client
-from proconsul.cli.errors import CommandError
+from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.util.goduration import format_duration
 
 LOCK_FLAG = 0x2DDCCBC058A50C18
@@ -33,24 +35,6 @@ class InUseError(CommandError):
     """Somebody else holds the lock, so its keys cannot be deleted."""
 
 
-class Lockable(Protocol):
-    """The common interface of locks and semaphores."""
-
-    def acquire(self) -> bool:
-        """Waits for the lock. Returns False if the time is up. Raises `CommandError`."""
-        ...
-
-    def watch(self, lost: Callable[[], None]) -> None:
-        """Calls `lost` on another thread as soon as the lock is lost."""
-        ...
-
-    def release(self) -> None: ...
-
-    def cleanup(self) -> None:
-        """Deletes the keys if nobody uses them. Raises `InUseError`."""
-        ...
-
-
 class _Session:
     """A session that is renewed until it is destroyed."""
 
@@ -59,10 +43,8 @@ class _Session:
         body: dict[str, str] = {"Name": name, "TTL": f"{SESSION_TTL_S}s"}
         if behavior:
             body["Behavior"] = behavior
-        try:
+        with error_prefix("failed to create session"):
             self.id = str(json.loads(client.put_json("/v1/session/create", body))["ID"])
-        except CommandError as error:
-            raise CommandError(f"failed to create session: {error}") from None
         self._over = threading.Event()
         threading.Thread(target=self._renew, daemon=True).start()
 
@@ -84,7 +66,7 @@ class _Session:
             return  # the session ends with its TTL
 
 
-class _Held:
+class Lockable(ABC):
     """The common part of locks and semaphores. `once_s` is the time limit, 0 for none."""
 
     behavior = ""
@@ -101,20 +83,14 @@ class _Held:
         assert self._session is not None
         return self._session.id
 
-    def _waits(self) -> Callable[[], float | None]:
-        """Returns a function that gives the next query's wait in seconds, or None if time is up."""
-        began, wait_s = time.monotonic(), self._once_s or WAIT_S
-        tried = False
-
-        def next_wait() -> float | None:
-            nonlocal tried
-            if not self._once_s or not tried:
-                tried = True
-                return wait_s
-            left = wait_s - (time.monotonic() - began)
-            return left if left >= 0 else None
-
-        return next_wait
+    def _waits(self) -> Iterator[float]:
+        """Yields the wait of each query in seconds, until the time is up."""
+        if not self._once_s:
+            yield from repeat(WAIT_S)
+        deadline, left_s = time.monotonic() + self._once_s, self._once_s
+        while left_s >= 0:
+            yield left_s
+            left_s = deadline - time.monotonic()
 
     def acquire(self) -> bool:
         """Waits for the lock. Returns False if the time is up. Raises `CommandError`."""
@@ -127,14 +103,21 @@ class _Held:
                 self._end_session()
         return got
 
-    def _acquire(self) -> bool:
-        raise NotImplementedError
+    @abstractmethod
+    def release(self) -> None: ...
 
-    def _read(self, query: dict[str, Any]) -> tuple[list[dict[str, Any]], int]:
-        raise NotImplementedError
+    @abstractmethod
+    def cleanup(self) -> None:
+        """Deletes the keys if nobody uses them. Raises `InUseError`."""
 
-    def _is_ours(self, rows: list[dict[str, Any]]) -> bool:
-        raise NotImplementedError
+    @abstractmethod
+    def _acquire(self) -> bool: ...
+
+    @abstractmethod
+    def _read(self, query: dict[str, Any]) -> tuple[list[dict[str, Any]], int]: ...
+
+    @abstractmethod
+    def _is_ours(self, rows: list[dict[str, Any]]) -> bool: ...
 
     def watch(self, lost: Callable[[], None]) -> None:
         """Calls `lost` on another thread as soon as the lock is lost."""
@@ -164,7 +147,7 @@ class _Held:
             self._session.destroy()
 
 
-class Lock(_Held):
+class Lock(Lockable):
     """A key that is held by one session."""
 
     @override
@@ -178,13 +161,11 @@ class Lock(_Held):
 
     @override
     def _acquire(self) -> bool:
-        next_wait, index = self._waits(), 0
-        while (wait_s := next_wait()) is not None:
+        index = 0
+        for wait_s in self._waits():
             query = {"wait": format_duration(wait_s), **({"index": str(index)} if index else {})}
-            try:
+            with error_prefix("failed to read lock"):
                 rows, found = self._read(query)
-            except CommandError as error:
-                raise CommandError(f"failed to read lock: {error}") from None
             if rows and rows[0]["Flags"] != LOCK_FLAG:
                 raise CommandError("Existing key does not match lock use")
             if self._is_ours(rows):
@@ -203,11 +184,10 @@ class Lock(_Held):
 
     def _put(self, what: str) -> bool:
         query = {"flags": str(LOCK_FLAG), what: self.session_id}
-        try:
+        with error_prefix(f"failed to {what} lock"):
             return b"true" in self._client.put(f"/v1/kv/{self._key}", b"", query)
-        except CommandError as error:
-            raise CommandError(f"failed to {what} lock: {error}") from None
 
+    @override
     def release(self) -> None:
         """Releases the lock and ends the session."""
         try:
@@ -215,12 +195,11 @@ class Lock(_Held):
         finally:
             self._end_session()
 
+    @override
     def cleanup(self) -> None:
         """Deletes the key if nobody holds it. Raises `InUseError`."""
-        try:
+        with error_prefix("failed to read lock"):
             rows, _ = self._read({})
-        except CommandError as error:
-            raise CommandError(f"failed to read lock: {error}") from None
         if not rows:
             return
         if rows[0]["Flags"] != LOCK_FLAG:
@@ -229,7 +208,7 @@ class Lock(_Held):
             raise InUseError("Lock in use")
 
 
-class Semaphore(_Held):
+class Semaphore(Lockable):
     """A prefix that at most `limit` sessions hold. Its key `.lock` lists the holders."""
 
     behavior = "delete"
@@ -259,10 +238,8 @@ class Semaphore(_Held):
             raise CommandError("Existing key does not match semaphore use")
         value: dict[str, Any] = {"Limit": self._limit, "Holders": {}}
         if row["Value"]:
-            try:
+            with error_prefix("lock decoding failed", ValueError):
                 value = json.loads(base64.b64decode(row["Value"]))
-            except ValueError as error:
-                raise CommandError(f"lock decoding failed: {error}") from None
         alive = {entry.get("Session") for entry in rows}
         holders = {name: True for name in value.get("Holders") or {} if name in alive}
         return row, {"Limit": value.get("Limit", 0), "Holders": holders}
@@ -273,13 +250,11 @@ class Semaphore(_Held):
         contender = f"/v1/kv/{self._prefix}/{self.session_id}"
         if b"true" not in self._client.put(contender, b"", query):
             raise CommandError("failed to make contender entry: <nil>")
-        next_wait, index = self._waits(), 0
-        while (wait_s := next_wait()) is not None:
+        index = 0
+        for wait_s in self._waits():
             asked = {"wait": format_duration(wait_s), **({"index": str(index)} if index else {})}
-            try:
+            with error_prefix("failed to read prefix"):
                 rows, found = self._read(asked)
-            except CommandError as error:
-                raise CommandError(f"failed to read prefix: {error}") from None
             row, state = self._state(rows)
             if state["Limit"] != self._limit:
                 raise CommandError(
@@ -295,12 +270,11 @@ class Semaphore(_Held):
 
     def _write(self, state: dict[str, Any], index: int) -> bool:
         query = {"flags": str(SEMAPHORE_FLAG), "cas": str(index)}
-        try:
+        with error_prefix("failed to update lock"):
             response = self._client.put(f"/v1/kv/{self._key}", json.dumps(state).encode(), query)
-        except CommandError as error:
-            raise CommandError(f"failed to update lock: {error}") from None
         return b"true" in response
 
+    @override
     def release(self) -> None:
         """Releases our place and ends the session."""
         try:
@@ -314,12 +288,11 @@ class Semaphore(_Held):
         finally:
             self._end_session()
 
+    @override
     def cleanup(self) -> None:
         """Deletes the key if nobody holds a place. Raises `InUseError`."""
-        try:
+        with error_prefix("failed to read prefix"):
             rows, _ = self._read({})
-        except CommandError as error:
-            raise CommandError(f"failed to read prefix: {error}") from None
         row, state = self._state(rows)
         if not row["ModifyIndex"]:
             return
@@ -328,7 +301,5 @@ class Semaphore(_Held):
 
 
 def _removed(client: Client, key: str, row: dict[str, Any], what: str) -> bool:
-    try:
+    with error_prefix(f"failed to remove {what}"):
         return b"true" in client.delete(f"/v1/kv/{key}", {"cas": str(row["ModifyIndex"])})
-    except CommandError as error:
-        raise CommandError(f"failed to remove {what}: {error}") from None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from proconsul.cli.client import Client
 from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
-from proconsul.cli.errors import CommandError
+from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.util.goquote import go_quote
 
@@ -25,11 +25,9 @@ def _run(parsed: Parsed) -> int:
     if enable:
         query["reason"] = parsed["reason"]
     what = "service" if service else "node"
-    try:
+    doing = "enabling" if enable else "disabling"
+    with error_prefix(f"Error {doing} {what} maintenance"):
         client.put(path, query=query)
-    except CommandError as error:
-        doing = "enabling" if enable else "disabling"
-        raise CommandError(f"Error {doing} {what} maintenance: {error}") from None
     suffix = f" for {go_quote(service)}" if service else ""
     out(f"{what.title()} maintenance is now {'enabled' if enable else 'disabled'}{suffix}")
     return 0
@@ -37,10 +35,8 @@ def _run(parsed: Parsed) -> int:
 
 def _list(client: Client) -> int:
     node = client.node_name()
-    try:
+    with error_prefix("Error getting checks"):
         checks = client.get("/v1/agent/checks") or {}
-    except CommandError as error:
-        raise CommandError(f"Error getting checks: {error}") from None
     for check in checks.values():
         if check["CheckID"] == "_node_maintenance":
             out(f"Node:\n  Name:   {node}\n  Reason: {check['Notes']}\n")

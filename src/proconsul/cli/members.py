@@ -6,7 +6,7 @@ import re
 from typing import Any
 
 from proconsul.cli.command import CLIENT_FLAGS, Command, columnize, connect, out
-from proconsul.cli.errors import CommandError
+from proconsul.cli.errors import error_prefix
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.util.address import host_port
 
@@ -16,17 +16,13 @@ _ALL_SEGMENTS = "_all"
 
 def run(parsed: Parsed) -> int:
     """Prints the members. The exit status is 2 if no member matches."""
-    try:
+    with error_prefix("Failed to compile status regexp", re.error):
         pattern = re.compile(parsed["status"])
-    except re.error as error:
-        raise CommandError(f"Failed to compile status regexp: {error}") from None
     query: dict[str, str] = {"segment": parsed["segment"]}
     if parsed["wan"]:
         query["wan"] = "1"
-    try:
+    with error_prefix("Error retrieving members"):
         members = connect(parsed).get("/v1/agent/members", query) or []
-    except CommandError as error:
-        raise CommandError(f"Error retrieving members: {error}") from None
     for member in members:
         tags = member["Tags"]
         tags.setdefault("segment", "")

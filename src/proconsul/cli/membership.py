@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from proconsul.cli.command import CLIENT_FLAGS, Command, connect, err, out
-from proconsul.cli.errors import CommandError, UsageError
+from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.config.goflags import Parsed, bool_flag
 
 
@@ -28,10 +28,8 @@ def _join(parsed: Parsed) -> int:
 def _leave(parsed: Parsed) -> int:
     if parsed.args:
         raise UsageError(f"Error found unexpected args: [{' '.join(parsed.args)}]")
-    try:
+    with error_prefix("Error leaving"):
         connect(parsed).put("/v1/agent/leave")
-    except CommandError as error:
-        raise CommandError(f"Error leaving: {error}") from None
     out("Graceful leave complete")
     return 0
 
@@ -40,18 +38,14 @@ def _force_leave(parsed: Parsed) -> int:
     if len(parsed.args) != 1:
         raise UsageError("A single node name must be specified to force leave.")
     query = {name: "1" for name in ("prune", "wan") if parsed[name]}
-    try:
+    with error_prefix("Error force leaving"):
         connect(parsed).put(f"/v1/agent/force-leave/{parsed.args[0]}", query=query)
-    except CommandError as error:
-        raise CommandError(f"Error force leaving: {error}") from None
     return 0
 
 
 def _reload(parsed: Parsed) -> int:
-    try:
+    with error_prefix("Error reloading"):
         connect(parsed).put("/v1/agent/reload")
-    except CommandError as error:
-        raise CommandError(f"Error reloading: {error}") from None
     out("Configuration reload triggered")
     return 0
 

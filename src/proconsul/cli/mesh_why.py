@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from proconsul.cli.command import CLIENT_FLAGS, Command, columnize, connect, out
-from proconsul.cli.errors import CommandError, UsageError
+from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.reports import printable, two_ends
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 
@@ -32,10 +32,8 @@ def _explain(parsed: Parsed) -> int:
     query = {"source": source, "destination": destination}
     if parsed["upstream-datacenter"]:
         query["upstream-dc"] = parsed["upstream-datacenter"]
-    try:
+    with error_prefix("Error explaining the call"):
         report = connect(parsed).get("/v1/internal/mesh/why", query)
-    except CommandError as error:
-        raise CommandError(f"Error explaining the call: {error}") from None
     if parsed["json"] or parsed["format"] == "json":
         out(json.dumps(report, indent=4))
     else:

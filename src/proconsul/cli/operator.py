@@ -6,25 +6,20 @@ import json
 from typing import Any
 
 from proconsul.cli.client import Client
-from proconsul.cli.command import CLIENT_FLAGS, SERVER_FLAGS, Command, columnize, connect, out
-from proconsul.cli.errors import CommandError
+from proconsul.cli.command import API_FLAGS, Command, columnize, connect, out
+from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, uint_flag
 from proconsul.util.goduration import format_duration_ns, parse_duration_ns
 from proconsul.util.goquote import go_quote
 
-_API = (*CLIENT_FLAGS, *SERVER_FLAGS)
 _RAFT = "/v1/operator/raft"
 _AUTOPILOT = "/v1/operator/autopilot/configuration"
 
 
 def _list_peers(parsed: Parsed) -> int:
     client = connect(parsed)
-    try:
+    with error_prefix("Error getting peers: Failed to retrieve raft configuration"):
         found = client.get(f"{_RAFT}/configuration")
-    except CommandError as error:
-        raise CommandError(
-            f"Error getting peers: Failed to retrieve raft configuration: {error}"
-        ) from None
     rows = [("Node", "ID", "Address", "State", "Voter", "RaftProtocol")]
     rows += [
         (
@@ -50,10 +45,8 @@ def _remove_peer(parsed: Parsed) -> int:
     if address and server_id:
         raise CommandError("Error removing peer: cannot give both an address and id")
     what, value = ("address", address) if address else ("id", server_id)
-    try:
+    with error_prefix("Error removing peer"):
         connect(parsed).delete(f"{_RAFT}/peer", {what: value})
-    except CommandError as error:
-        raise CommandError(f"Error removing peer: {error}") from None
     out(f"Removed peer with {what} {go_quote(value)}")
     return 0
 
@@ -61,19 +54,15 @@ def _remove_peer(parsed: Parsed) -> int:
 def _transfer_leader(parsed: Parsed) -> int:
     server_id = parsed["id"]
     query = {"id": server_id} if server_id else {}
-    try:
+    with error_prefix("Error transferring leadership"):
         connect(parsed).post(f"{_RAFT}/transfer-leader", query=query)
-    except CommandError as error:
-        raise CommandError(f"Error transferring leadership: {error}") from None
     out("Success")
     return 0
 
 
 def _config(client: Client) -> dict[str, Any]:
-    try:
+    with error_prefix("Error querying Autopilot configuration"):
         found: dict[str, Any] = client.get(_AUTOPILOT)
-    except CommandError as error:
-        raise CommandError(f"Error querying Autopilot configuration: {error}") from None
     return found
 
 
@@ -108,11 +97,9 @@ def _set_config(parsed: Parsed) -> int:
     client = connect(parsed)
     config = _config(client)
     config.update({_SETTINGS[f]: v for f, v in parsed.given.items() if f in _SETTINGS})
-    try:
+    with error_prefix("Error setting Autopilot configuration"):
         cas = {"cas": str(config["ModifyIndex"])}
         response = client.put(_AUTOPILOT, json.dumps(config).encode(), cas)
-    except CommandError as error:
-        raise CommandError(f"Error setting Autopilot configuration: {error}") from None
     if b"true" in response:
         out("Configuration updated!")
         return 0
@@ -136,7 +123,7 @@ Usage: proconsul operator raft list-peers [options]
 
       $ proconsul operator raft list-peers -stale""",
     run=_list_peers,
-    flags=_API,
+    flags=API_FLAGS,
 )
 
 REMOVE_PEER = Command(
@@ -153,7 +140,7 @@ Usage: proconsul operator raft remove-peer [options]
     flags=(
         string_flag("address", 'The address ("ip:port") to remove.'),
         string_flag("id", "The server id to remove."),
-        *_API,
+        *API_FLAGS,
     ),
 )
 
@@ -167,7 +154,7 @@ Usage: proconsul operator raft transfer-leader [options]
       $ proconsul operator raft transfer-leader
       $ proconsul operator raft transfer-leader -id=8fd3c5a1-9a5e-44a5-8a3f-0c1de5a6d2b7""",
     run=_transfer_leader,
-    flags=(string_flag("id", "The id of the new leader."), *_API),
+    flags=(string_flag("id", "The id of the new leader."), *API_FLAGS),
 )
 
 GET_CONFIG = Command(
@@ -178,7 +165,7 @@ Usage: proconsul operator autopilot get-config [options]
 
       $ proconsul operator autopilot get-config""",
     run=_get_config,
-    flags=_API,
+    flags=API_FLAGS,
 )
 
 SET_CONFIG = Command(
@@ -212,6 +199,6 @@ Usage: proconsul operator autopilot set-config [options]
         string_flag("redundancy-zone-tag", "A feature of Consul Enterprise; kept as it is."),
         bool_flag("disable-upgrade-migration", "A feature of Consul Enterprise; kept as it is."),
         string_flag("upgrade-version-tag", "A feature of Consul Enterprise; kept as it is."),
-        *_API,
+        *API_FLAGS,
     ),
 )

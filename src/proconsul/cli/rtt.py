@@ -6,7 +6,7 @@ from typing import Any
 
 from proconsul.cli.client import Client
 from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
-from proconsul.cli.errors import CommandError, UsageError
+from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.config.goflags import Parsed, bool_flag
 from proconsul.util.goquote import go_quote
 
@@ -19,18 +19,14 @@ def _run(parsed: Parsed) -> int:
         raise UsageError("One or two node names must be specified")
     client, wan = connect(parsed), parsed["wan"]
     if len(nodes) == 1:
-        try:
+        with error_prefix("Unable to look up agent info"):
             config = client.get("/v1/agent/self")["Config"]
-        except CommandError as error:
-            raise CommandError(f"Unable to look up agent info: {error}") from None
         own = config["NodeName"]
         nodes.append(f"{own}.{config['Datacenter']}" if wan else own)
     if wan and any(node.count(".") != 1 for node in nodes):
         raise CommandError("Node names must be specified as <node name>.<datacenter> with -wan")
-    try:
+    with error_prefix("Error getting coordinates"):
         pair = _wan(client, nodes) if wan else _lan(client, nodes)
-    except CommandError as error:
-        raise CommandError(f"Error getting coordinates: {error}") from None
     for node, coordinate in zip(nodes, pair, strict=True):
         if coordinate is None:
             raise CommandError(f"Could not find a coordinate for node {go_quote(node)}")

@@ -5,17 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from proconsul.cli.command import (
-    CLIENT_FLAGS,
-    NAMESPACE_FLAGS,
-    SERVER_FLAGS,
-    Command,
-    connect,
-    err,
-    out,
-    pairs,
-)
-from proconsul.cli.errors import CommandError
+from proconsul.cli.command import NAMESPACED_FLAGS, Command, connect, err, out, pairs
+from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Parsed, int_flag, string_flag, strings_flag
 
 
@@ -24,10 +15,8 @@ def _from_files(paths: Sequence[str]) -> list[dict[str, Any]]:
     from proconsul.util.errors import ConfigError
 
     flags = [part for path in paths for part in ("-config-file", path)]
-    try:
+    with error_prefix("Error", ConfigError):
         loaded = load_config(["-dev", *flags])
-    except ConfigError as error:
-        raise CommandError(f"Error: {error}") from None
     for warning in loaded.warnings:
         err(warning)
     return [dict(body) for body in loaded.config.service_definitions]
@@ -41,10 +30,8 @@ def _register(parsed: Parsed) -> int:
     bodies = _from_files(parsed.args) if parsed.args else [_from_flags(parsed)]
     client = connect(parsed)
     for body in bodies:
-        try:
+        with error_prefix(f'Error registering service "{body["Name"]}"'):
             client.put_json("/v1/agent/service/register", body)
-        except CommandError as error:
-            raise CommandError(f'Error registering service "{body["Name"]}": {error}') from None
         out(f"Registered service: {body['Name']}")
     return 0
 
@@ -85,15 +72,11 @@ def _deregister(parsed: Parsed) -> int:
     client = connect(parsed)
     for body in bodies:
         name = body.get("ID") or body["Name"]
-        try:
+        with error_prefix(f'Error deregistering service "{name}"'):
             client.put(f"/v1/agent/service/deregister/{name}")
-        except CommandError as error:
-            raise CommandError(f'Error deregistering service "{name}": {error}') from None
         out(f"Deregistered service: {name}")
     return 0
 
-
-_API = (*CLIENT_FLAGS, *SERVER_FLAGS, *NAMESPACE_FLAGS)
 
 REGISTER = Command(
     usage="""
@@ -114,7 +97,7 @@ Usage: proconsul services register [options] [FILE...]
         int_flag("port", "Port of the service."),
         strings_flag("tag", "A tag. May be given several times."),
         strings_flag("tagged-address", "A tagged address, as key=host:port. May be repeated."),
-        *_API,
+        *NAMESPACED_FLAGS,
     ),
 )
 
@@ -127,5 +110,5 @@ Usage: proconsul services deregister [options] [FILE...]
       $ proconsul services deregister -id=web
       $ proconsul services deregister web.json""",
     run=_deregister,
-    flags=(string_flag("id", "ID of the service."), *_API),
+    flags=(string_flag("id", "ID of the service."), *NAMESPACED_FLAGS),
 )

@@ -6,11 +6,10 @@ import os
 import tempfile
 from pathlib import Path
 
-from proconsul.cli.command import CLIENT_FLAGS, SERVER_FLAGS, Command, connect, out
-from proconsul.cli.errors import CommandError
+from proconsul.cli.command import API_FLAGS, Command, connect, out
+from proconsul.cli.errors import CommandError, error_prefix, file_errors, os_reason
 from proconsul.config.goflags import Parsed
 
-_API = (*CLIENT_FLAGS, *SERVER_FLAGS)
 _PATH = "/v1/snapshot"
 
 
@@ -22,12 +21,9 @@ def _file(parsed: Parsed) -> Path:
     return Path(parsed.args[0])
 
 
-def _reason(action: str, path: Path, error: OSError) -> str:
-    return f"{action} {path}: {(error.strerror or str(error)).lower()}"
-
-
 def _save(parsed: Parsed) -> int:
     from proconsul.raft.snapshot_archive import ArchiveError, read_archive
+    from proconsul.raft.snapshots import sync_directory
 
     path = _file(parsed)
     client = connect(parsed)
@@ -37,21 +33,19 @@ def _save(parsed: Parsed) -> int:
         fd, name = tempfile.mkstemp(prefix=f"{path.name}.unverified-", dir=path.parent)
         unverified = Path(name)
         with open(fd, "w+b") as file:
-            try:
+            with error_prefix("Error saving snapshot"):
                 headers = client.download(_PATH, file)
-            except CommandError as error:
-                raise CommandError(f"Error saving snapshot: {error}") from None
             file.flush()
             os.fsync(file.fileno())
             file.seek(0)
             read_archive(file, None)
         unverified.replace(path)
         unverified = None
-        _sync_directory(path.parent)
+        sync_directory(path.parent)
     except ArchiveError as error:
         raise CommandError(f"Error verifying snapshot file: {error}") from None
     except OSError as error:
-        reason = _reason("open", Path(f"{path}.unverified"), error)
+        reason = f"open {path}.unverified: {os_reason(error)}"
         raise CommandError(f"Error writing unverified snapshot file: {reason}") from None
     finally:
         if unverified is not None:
@@ -60,26 +54,13 @@ def _save(parsed: Parsed) -> int:
     return 0
 
 
-def _sync_directory(path: Path) -> None:
-    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)
-
-
 def _restore(parsed: Parsed) -> int:
     path = _file(parsed)
     client = connect(parsed)
-    try:
+    with file_errors("Error opening snapshot file", path):
         file = path.open("rb")
-    except OSError as error:
-        raise CommandError(f"Error opening snapshot file: {_reason('open', path, error)}") from None
-    with file:
-        try:
-            client.upload(_PATH, file)
-        except CommandError as error:
-            raise CommandError(f"Error restoring snapshot: {error}") from None
+    with file, error_prefix("Error restoring snapshot"):
+        client.upload(_PATH, file)
     out("Restored snapshot")
     return 0
 
@@ -88,13 +69,12 @@ def _inspect(parsed: Parsed) -> int:
     from proconsul.raft.snapshot_archive import ArchiveError, read_archive
 
     path = _file(parsed)
-    try:
-        with path.open("rb") as file:
-            meta = read_archive(file, None)
-    except ArchiveError as error:
-        raise CommandError(f"Error verifying snapshot: {error}") from None
-    except OSError as error:
-        raise CommandError(f"Error opening snapshot file: {_reason('open', path, error)}") from None
+    with (
+        file_errors("Error opening snapshot file", path),
+        error_prefix("Error verifying snapshot", ArchiveError),
+        path.open("rb") as file,
+    ):
+        meta = read_archive(file, None)
     rows = {
         "ID": meta.id,
         "Size": meta.size,
@@ -121,7 +101,7 @@ Usage: proconsul snapshot save [options] FILE
 
       $ proconsul snapshot save -stale backup.snap""",
     run=_save,
-    flags=_API,
+    flags=API_FLAGS,
 )
 
 RESTORE = Command(
@@ -134,7 +114,7 @@ Usage: proconsul snapshot restore [options] FILE
 
       $ proconsul snapshot restore backup.snap""",
     run=_restore,
-    flags=_API,
+    flags=API_FLAGS,
 )
 
 INSPECT = Command(

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from proconsul.cli.command import Command, out
-from proconsul.cli.errors import CommandError
+from proconsul.cli.errors import CommandError, os_reason
 from proconsul.config.goflags import Parsed, bool_flag, int_flag, string_flag, strings_flag
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ def _read(path: str, what: str) -> bytes:
     try:
         return Path(path).read_bytes()
     except OSError as error:
-        reason = (error.strerror or str(error)).lower()
+        reason = os_reason(error)
         raise CommandError(f"Error reading {what}: open {path}: {reason}") from None
 
 

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from proconsul.cli.children import exit_text, signals_forwarded, start
-from proconsul.cli.command import CLIENT_FLAGS, SERVER_FLAGS, Command, connect, err, out_bytes
+from proconsul.cli.command import API_FLAGS, Command, connect, err, out_bytes
 from proconsul.cli.errors import CommandError, UsageError
 from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
 from proconsul.config.goflags import Parsed, bool_flag, parse_bool, string_flag, strings_flag
@@ -130,7 +130,6 @@ Usage: proconsul watch [options] [child...]
         string_flag("name", "The name of events, for type event."),
         bool_flag("shell", "Run the child in a shell: the one in SHELL, or /bin/sh.", True),
         WAIT_FLAG,
-        *CLIENT_FLAGS,
-        *SERVER_FLAGS,
+        *API_FLAGS,
     ),
 )

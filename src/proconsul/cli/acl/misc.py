@@ -7,7 +7,7 @@ import json
 from proconsul.cli.acl import support as s
 from proconsul.cli.acl import usage
 from proconsul.cli.client import Client
-from proconsul.cli.command import Command, connect, out
+from proconsul.cli.command import API_FLAGS, NAMESPACED_FLAGS, Command, connect, load_data, out
 from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 from proconsul.util.goquote import go_quote
@@ -31,10 +31,7 @@ def _set_agent_token(parsed: Parsed) -> int:
     if len(args) > 2:
         raise CommandError(f"Error! Too many arguments: expected 2 got {len(args)}")
     kind, given = args
-    try:
-        token = s.data_source(given)
-    except CommandError as error:
-        raise CommandError(f"Error! {error}") from None
+    token = load_data(given).decode("utf-8", "surrogateescape")
     if kind not in _KINDS:
         raise CommandError("Unknown token type")
     client, shown = connect(parsed), go_quote(kind)
@@ -82,10 +79,7 @@ def _translate(parsed: Parsed) -> int:
             if parsed.args
             else "Error! Missing TRANSLATE argument"
         )
-    try:
-        data = s.data_source(parsed.args[0])
-    except CommandError as error:
-        raise CommandError(f"Error! {error}") from None
+    data = load_data(parsed.args[0]).decode("utf-8", "surrogateescape")
     if parsed["token-secret"] or parsed["token-accessor"]:
         client = connect(parsed)
         data = legacy_rules(client, data.strip(), is_secret=parsed["token-secret"])
@@ -184,20 +178,20 @@ def _rule(parsed: Parsed) -> int:
     return s.show(parsed, row, pretty)
 
 
-_SHOWN = (s.FORMAT_FLAG, *s.ROW_FLAGS)
+_SHOWN = (s.FORMAT_FLAG, *NAMESPACED_FLAGS)
 TRANSLATE = Command(
     usage.TRANSLATE,
     _translate,
     (
         bool_flag("token-accessor", "TRANSLATE is the AccessorID of a token that has the rules"),
         bool_flag("token-secret", "TRANSLATE is the SecretID of a token that has the rules"),
-        *s.API_FLAGS,
+        *API_FLAGS,
     ),
 )
 SET_AGENT_TOKEN = Command(
     usage.SET_AGENT_TOKEN,
     _set_agent_token,
-    s.API_FLAGS,
+    API_FLAGS,
 )
 METHODS = Command(
     usage.METHODS,

@@ -8,7 +8,7 @@ from contextlib import suppress
 from proconsul.cli.acl import support as s
 from proconsul.cli.acl import usage
 from proconsul.cli.client import Client
-from proconsul.cli.command import Command, connect, err
+from proconsul.cli.command import NAMESPACED_FLAGS, Command, connect, err
 from proconsul.cli.errors import CommandError, UsageError
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
 from proconsul.domain.acl.parsing import parse_rules
@@ -64,14 +64,9 @@ def _rules(client: Client, parsed: Parsed) -> str:
 
 
 def _found(client: Client, parsed: Parsed) -> str:
-    def find() -> str:
-        if parsed["id"]:
-            return s.policy_id(client, parsed["id"])
-        return s.id_by_name(client, _LIST, parsed["name"], "policy")
-
     if not parsed["id"] and not parsed["name"]:
         raise CommandError(_EITHER)
-    return str(s.attempt("Error determining policy ID", find))
+    return s.selected_id(client, parsed, "policy", _LIST)
 
 
 def _read(parsed: Parsed) -> int:
@@ -120,7 +115,7 @@ def _list(parsed: Parsed) -> int:
 
 _ID = s.id_flag("policy", "ID")
 _NAME = string_flag("name", "The name of the policy.")
-_SHOWN = (s.meta_flag("policy"), s.FORMAT_FLAG, *s.ROW_FLAGS)
+_SHOWN = (s.meta_flag("policy"), s.FORMAT_FLAG, *NAMESPACED_FLAGS)
 _CONTENT = (
     string_flag("description", "A description of the policy"),
     strings_flag(
@@ -162,5 +157,5 @@ UPDATE = Command(
         *_SHOWN,
     ),
 )
-DELETE = Command(usage.POLICY_DELETE, _delete, (_ID, _NAME, *s.ROW_FLAGS))
+DELETE = Command(usage.POLICY_DELETE, _delete, (_ID, _NAME, *NAMESPACED_FLAGS))
 LIST = Command(usage.POLICY_LIST, _list, _SHOWN)

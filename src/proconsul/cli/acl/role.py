@@ -6,7 +6,7 @@ import json
 
 from proconsul.cli.acl import support as s
 from proconsul.cli.acl import usage
-from proconsul.cli.command import Command, connect
+from proconsul.cli.command import NAMESPACED_FLAGS, Command, connect
 from proconsul.cli.errors import CommandError, UsageError
 from proconsul.config.goflags import Parsed, string_flag
 from proconsul.util.goquote import go_quote
@@ -53,7 +53,7 @@ def _create(parsed: Parsed) -> int:
 def _read(parsed: Parsed) -> int:
     client = connect(parsed)
     if parsed["id"]:
-        role_id = s.attempt("Error determining role ID", lambda: s.role_id(client, parsed["id"]))
+        role_id = s.selected_id(client, parsed, "role", _LIST)
         shown, path, how = go_quote(role_id), f"{_PATH}/{role_id}", "ID"
     elif parsed["name"]:
         shown, path, how = go_quote(parsed["name"]), f"{_PATH}/name/{parsed['name']}", "name"
@@ -69,7 +69,7 @@ def _update(parsed: Parsed) -> int:
     if not parsed["id"]:
         raise CommandError("Cannot update a role without specifying the -id parameter")
     client = connect(parsed)
-    role_id = s.attempt("Error determining role ID", lambda: s.role_id(client, parsed["id"]))
+    role_id = s.selected_id(client, parsed, "role", _LIST)
     services, nodes = s.service_identities(parsed), s.node_identities(parsed)
     path, shown = f"{_PATH}/{role_id}", go_quote(role_id)
     old = s.attempt("Error when retrieving current role", lambda: client.get_or_none(path))
@@ -99,13 +99,7 @@ def _delete(parsed: Parsed) -> int:
     if not parsed["id"] and not parsed["name"]:
         raise CommandError("Must specify the -id or -name parameters")
     client = connect(parsed)
-
-    def find() -> str:
-        if parsed["id"]:
-            return s.role_id(client, parsed["id"])
-        return s.id_by_name(client, _LIST, parsed["name"], "role")
-
-    return s.delete(client, "role", s.attempt("Error determining role ID", find))
+    return s.delete(client, "role", s.selected_id(client, parsed, "role", _LIST))
 
 
 def _list(parsed: Parsed) -> int:
@@ -118,7 +112,7 @@ def _list(parsed: Parsed) -> int:
 _ID = s.id_flag("role", "ID")
 _NAME = string_flag("name", "The name of the role.")
 _DESCRIPTION = string_flag("description", "A description of the role")
-_SHOWN = (s.meta_flag("role"), s.FORMAT_FLAG, *s.ROW_FLAGS)
+_SHOWN = (s.meta_flag("role"), s.FORMAT_FLAG, *NAMESPACED_FLAGS)
 _CONTENT = (_NAME, _DESCRIPTION, *s.link_flags("role", roles=False), *_SHOWN)
 
 CREATE = Command(usage.ROLE_CREATE, _create, _CONTENT)
@@ -132,5 +126,5 @@ UPDATE = Command(
         *_CONTENT,
     ),
 )
-DELETE = Command(usage.ROLE_DELETE, _delete, (_ID, _NAME, *s.ROW_FLAGS))
+DELETE = Command(usage.ROLE_DELETE, _delete, (_ID, _NAME, *NAMESPACED_FLAGS))
 LIST = Command(usage.ROLE_LIST, _list, _SHOWN)

@@ -10,15 +10,13 @@ from functools import partial
 from typing import Any
 
 from proconsul.cli.client import Client
-from proconsul.cli.command import CLIENT_FLAGS, NAMESPACE_FLAGS, SERVER_FLAGS, load_data, out
-from proconsul.cli.errors import CommandError
+from proconsul.cli.command import load_data, out
+from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, strings_flag
 from proconsul.util.goquote import go_quote
 
 AclRow = dict[str, Any]
 
-API_FLAGS = (*CLIENT_FLAGS, *SERVER_FLAGS)
-ROW_FLAGS = (*API_FLAGS, *NAMESPACE_FLAGS)
 FORMAT_FLAG = string_flag("format", "Output format {pretty|json}", "pretty")
 POLICY_MANAGEMENT_ID = "00000000-0000-0000-0000-000000000001"
 TOKEN_ANONYMOUS_ID = "00000000-0000-0000-0000-000000000002"  # an id, no secret
@@ -35,28 +33,26 @@ def meta_flag(noun: str) -> Flag:
 
 def link_flags(noun: str, *, roles: bool) -> tuple[Flag, ...]:
     """Returns the flags for policies, roles and identities of a token or role."""
-    batch_policy = "May be specified multiple times"
+    repeatable = "May be specified multiple times"
     kinds = ("policy", "role") if roles else ("policy",)
     links = [
         flag
         for kind in kinds
         for flag in (
-            strings_flag(f"{kind}-id", f"ID of a {kind} to use for this {noun}. {batch_policy}"),
-            strings_flag(
-                f"{kind}-name", f"Name of a {kind} to use for this {noun}. {batch_policy}"
-            ),
+            strings_flag(f"{kind}-id", f"ID of a {kind} to use for this {noun}. {repeatable}"),
+            strings_flag(f"{kind}-name", f"Name of a {kind} to use for this {noun}. {repeatable}"),
         )
     ]
     return (
         *links,
         strings_flag(
             "service-identity",
-            f"Name of a service identity to use for this {noun}. {batch_policy}. Format is the SERVICENAME"
+            f"Name of a service identity to use for this {noun}. {repeatable}. Format is the SERVICENAME"
             " or SERVICENAME:DATACENTER1,DATACENTER2,...",
         ),
         strings_flag(
             "node-identity",
-            f"Name of a node identity to use for this {noun}. {batch_policy}. Format is"
+            f"Name of a node identity to use for this {noun}. {repeatable}. Format is"
             " NODENAME:DATACENTER",
         ),
     )
@@ -81,10 +77,8 @@ def no_merge_flag(noun: str) -> Flag:
 
 def attempt(what: str, work: Callable[[], Any]) -> Any:
     """Returns the result of `work`. If it fails, `what` comes first in the error's text."""
-    try:
+    with error_prefix(what):
         return work()
-    except CommandError as error:
-        raise CommandError(f"{what}: {error}") from None
 
 
 def data_source(argument: str) -> str:
@@ -133,12 +127,15 @@ def rule_id(client: Client, part: str) -> str:
     return _of_part(client, "/v1/acl/binding-rules", part, "ID", "rule")
 
 
-def id_by_name(client: Client, path: str, name: str, noun: str) -> str:
-    """Returns the id of the row with exactly this name. Raises CommandError."""
-    for row in client.get(path) or ():
-        if row["Name"] == name:
-            return str(row["ID"])
-    raise CommandError(f"No such {noun} with name {name}")
+def selected_id(client: Client, parsed: Parsed, noun: str, list_path: str) -> str:
+    """Returns the id of the policy or role that -id or -name selects. Raises CommandError."""
+    with error_prefix(f"Error determining {noun} ID"):
+        if parsed["id"]:
+            return (policy_id if noun == "policy" else role_id)(client, parsed["id"])
+        for row in client.get(list_path) or ():
+            if row["Name"] == parsed["name"]:
+                return str(row["ID"])
+        raise CommandError(f"No such {noun} with name {parsed['name']}")
 
 
 def links(client: Client, parsed: Parsed, kind: str) -> list[AclRow]:
@@ -206,15 +203,10 @@ def delete(client: Client, noun: str, row_id: str) -> int:
 # --- showing rows
 
 
-def check_format(parsed: Parsed) -> None:
-    """Raises CommandError if the value of -format is unknown."""
-    if parsed["format"] not in ("pretty", "json"):
-        raise CommandError(f"Unknown format: {parsed['format']}")
-
-
 def show(parsed: Parsed, value: Any, pretty: str) -> int:
     """Prints the value as JSON or `pretty`, as -format says. Empty text is not printed."""
-    check_format(parsed)
+    if parsed["format"] not in ("pretty", "json"):
+        raise CommandError(f"Unknown format: {parsed['format']}")
     text = as_json(value) if parsed["format"] == "json" else pretty
     if text:
         out(text)

@@ -7,7 +7,7 @@ from functools import partial
 
 from proconsul.cli.acl import support as s
 from proconsul.cli.acl import usage
-from proconsul.cli.command import Command, connect, load_file
+from proconsul.cli.command import API_FLAGS, NAMESPACED_FLAGS, Command, connect, load_file
 from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag
 from proconsul.util.goduration import parse_duration_ns
@@ -179,7 +179,7 @@ def _bootstrap(parsed: Parsed) -> int:
 
 _ID = s.id_flag("token", "Accessor ID")
 _DESCRIPTION = string_flag("description", "A description of the token")
-_SHOWN = (s.FORMAT_FLAG, *s.ROW_FLAGS)
+_SHOWN = (s.FORMAT_FLAG, *NAMESPACED_FLAGS)
 _META = s.meta_flag("token")
 
 
@@ -241,11 +241,11 @@ UPDATE = Command(
         *_SHOWN,
     ),
 )
-DELETE = Command(usage.TOKEN_DELETE, _delete, (_ID, *s.ROW_FLAGS))
+DELETE = Command(usage.TOKEN_DELETE, _delete, (_ID, *NAMESPACED_FLAGS))
 LIST = Command(usage.TOKEN_LIST, _list, (_META, *_SHOWN))
 CLONE = Command(usage.TOKEN_CLONE, _clone, (_ID, _DESCRIPTION, *_SHOWN))
 BOOTSTRAP = Command(
     usage.BOOTSTRAP,
     _bootstrap,
-    (s.FORMAT_FLAG, *s.API_FLAGS),
+    (s.FORMAT_FLAG, *API_FLAGS),
 )

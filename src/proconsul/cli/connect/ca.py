@@ -5,21 +5,18 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from proconsul.cli.command import CLIENT_FLAGS, SERVER_FLAGS, Command, connect, out
-from proconsul.cli.errors import CommandError
+from proconsul.cli.command import API_FLAGS, Command, connect, out
+from proconsul.cli.errors import CommandError, error_prefix, file_errors
 from proconsul.config.goflags import Parsed, string_flag
 
-_API = (*CLIENT_FLAGS, *SERVER_FLAGS)
 _CONFIGURATION = "/v1/connect/ca/configuration"
 _SHOWN = ("Provider", "Config", "State", "CreateIndex", "ModifyIndex")
 _TAKEN = (*_SHOWN, "ForceWithoutCrossSigning")
 
 
 def _get(parsed: Parsed) -> int:
-    try:
+    with error_prefix("Error querying CA configuration"):
         found: dict[str, Any] = connect(parsed).get(_CONFIGURATION)
-    except CommandError as error:
-        raise CommandError(f"Error querying CA configuration: {error}") from None
     out(json.dumps({key: found.get(key) for key in _SHOWN}, indent="\t"))
     return 0
 
@@ -31,25 +28,17 @@ def _set(parsed: Parsed) -> int:
     # Go's decoder accepts keys in any case, and ignores unknown ones.
     names = {key.lower(): key for key in _TAKEN}
     body = {names[key.lower()]: value for key, value in given.items() if key.lower() in names}
-    try:
+    with error_prefix("Error setting CA configuration"):
         connect(parsed).put(_CONFIGURATION, json.dumps(body).encode())
-    except CommandError as error:
-        raise CommandError(f"Error setting CA configuration: {error}") from None
     out("Configuration updated!")
     return 0
 
 
 def _read(path: str) -> dict[str, Any]:
-    try:
-        with open(path, "rb") as file:
-            text = file.read()
-    except OSError as error:
-        reason = (error.strerror or str(error)).lower()
-        raise CommandError(f"Error reading config file: open {path}: {reason}") from None
-    try:
+    with file_errors("Error reading config file", path), open(path, "rb") as file:
+        text = file.read()
+    with error_prefix("Error parsing config file", ValueError):
         found = json.loads(text)
-    except ValueError as error:
-        raise CommandError(f"Error parsing config file: {error}") from None
     if not isinstance(found, dict):
         raise CommandError("Error parsing config file: it holds no JSON object")
     return found
@@ -64,7 +53,7 @@ Usage: proconsul connect ca get-config [options]
 
       $ proconsul connect ca get-config > ca.json""",
     run=_get,
-    flags=_API,
+    flags=API_FLAGS,
 )
 SET = Command(
     usage="""
@@ -75,5 +64,5 @@ Usage: proconsul connect ca set-config [options]
 
       $ proconsul connect ca set-config -config-file ca.json""",
     run=_set,
-    flags=(string_flag("config-file", "The path to the config file to use."), *_API),
+    flags=(string_flag("config-file", "The path to the config file to use."), *API_FLAGS),
 )

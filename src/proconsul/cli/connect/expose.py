@@ -9,8 +9,8 @@ import json
 from typing import Any
 
 from proconsul.cli.client import Client
-from proconsul.cli.command import CLIENT_FLAGS, SERVER_FLAGS, Command, connect, out
-from proconsul.cli.errors import CommandError, UsageError
+from proconsul.cli.command import API_FLAGS, Command, connect, out
+from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.cli.intention import Finder
 from proconsul.config.goflags import Parsed, int_flag, string_flag, strings_flag
 
@@ -30,19 +30,15 @@ def _run(flags: Parsed) -> int:
         out(f'Updating service definition for "{service}" on listener with port {flags["port"]}')
     services[service] = {"Name": service, "Hosts": flags["host"] or None}
     listener["Services"] = list(services.values())
-    try:
+    with error_prefix("Error writing ingress config entry"):
         written = client.put_json("/v1/config", entry, {"cas": entry.get("ModifyIndex", 0)})
-    except CommandError as error:
-        raise CommandError(f"Error writing ingress config entry: {error}") from None
     if not json.loads(written):
         raise CommandError(
             "Ingress config entry was changed while attempting to update, please try again."
         )
     out(f'Successfully updated config entry for ingress service "{gateway}"')
-    try:
+    with error_prefix("Error creating intention"):
         _allow(client, gateway, service)
-    except CommandError as error:
-        raise CommandError(f"Error creating intention: {error}") from None
     return 0
 
 
@@ -101,7 +97,6 @@ Usage: proconsul connect expose [options]
         int_flag("port", "(Required) Port of the gateway's listener."),
         string_flag("protocol", "Protocol of the service: tcp, http, http2 or grpc.", "tcp"),
         strings_flag("host", "A host name that leads to the service. May be given several times."),
-        *CLIENT_FLAGS,
-        *SERVER_FLAGS,
+        *API_FLAGS,
     ),
 )

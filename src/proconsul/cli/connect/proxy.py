@@ -21,8 +21,8 @@ from proconsul.cli.builtin_proxy.config import (
     parse_upstream,
 )
 from proconsul.cli.client import Client, settings_from
-from proconsul.cli.command import CLIENT_FLAGS, SERVER_FLAGS, Command, out
-from proconsul.cli.errors import CommandError, UsageError
+from proconsul.cli.command import API_FLAGS, Command, out
+from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.cli.proxy_lookup import SIDECAR_KIND, proxy_flags, registration, sidecar_id
 from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag
@@ -72,8 +72,7 @@ def command() -> Command:
         bool_flag("log-json", "Write the log as JSON."),
         Flag("pprof-addr", "The [host]:port at which to serve /debug/pprof.", parse_address, None),
         WAIT_FLAG,
-        *CLIENT_FLAGS,
-        *SERVER_FLAGS,
+        *API_FLAGS,
     )
     return Command(HELP, _run, flags)
 
@@ -91,11 +90,11 @@ def _run(flags: Parsed) -> int:
     config = _from_agent(flags, client) if is_registered else _from_flags(flags)
     _announce(config)
     logs.setup(flags["log-level"], as_json=flags["log-json"])
-    try:
-        with contextlib.suppress(asyncio.CancelledError):  # by a signal
-            uvloop.run(process.run(config, client, flags))
-    except (CommandError, OSError) as error:
-        raise CommandError(f"==> Failed running proxy: {error}") from None
+    with (
+        error_prefix("==> Failed running proxy", CommandError, OSError),
+        contextlib.suppress(asyncio.CancelledError),
+    ):  # by a signal
+        uvloop.run(process.run(config, client, flags))
     out("==> Consul Connect proxy shutdown")
     return 0
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from proconsul.cli.client import ApiError, Client
-from proconsul.cli.command import CLIENT_FLAGS, NAMESPACE_FLAGS, Command, connect, out
+from proconsul.cli.command import CLIENT_FLAGS, NAMESPACE_FLAG, Command, connect, out
 from proconsul.cli.envoy.bootstrap import (
     ADMIN_ACCESS_LOG,
     AgentAddress,
@@ -31,7 +31,7 @@ from proconsul.cli.envoy.gateway_addresses import (
 )
 from proconsul.cli.envoy.settings import configured
 from proconsul.cli.envoy.template import TEMPLATE_SETTING, from_template
-from proconsul.cli.errors import CommandError
+from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.cli.proxy_lookup import (
     SIDECAR_KIND,
     only_gateway,
@@ -133,7 +133,7 @@ def command() -> Command:
         WAIT_FLAG,
         string_flag("envoy-version", "Accepted for compatibility; every version gets xDS v3."),
         *CLIENT_FLAGS,
-        *NAMESPACE_FLAGS,
+        NAMESPACE_FLAG,
     )
     return Command(HELP, _run, flags)
 
@@ -228,10 +228,8 @@ class _Envoy:
                 "DeregisterCriticalServiceAfter": self._flags["deregister-after-critical"],
             },
         }
-        try:
+        with error_prefix(f'Error registering service "{self._service}"', ApiError):
             self._retry.call(lambda: self._agent.put_json("/v1/agent/service/register", service))
-        except ApiError as error:
-            raise CommandError(f'Error registering service "{self._service}": {error}') from error
         # With -bootstrap, standard output must contain nothing else.
         sys.stderr.write(f"==> Registered service: {self._service}\n")
 
@@ -324,7 +322,5 @@ class _Envoy:
 
 def read_text(path: str) -> str:
     """Returns a file's content. Raises `CommandError` with its name."""
-    try:
+    with error_prefix(f"cannot read {path}", OSError, UnicodeDecodeError):
         return Path(path).read_text(encoding="utf-8")
-    except (OSError, UnicodeDecodeError) as error:
-        raise CommandError(f"cannot read {path}: {error}") from error

@@ -13,7 +13,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from proconsul.cli.envoy.bootstrap import Bootstrap, resolved, socket_address
-from proconsul.cli.errors import CommandError
+from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.envoy.api_v2 import translated, translated_cluster
 from proconsul.envoy.settings import Settings
 from proconsul.util.address import reachable_host
@@ -64,10 +64,10 @@ def configured(bootstrap: Bootstrap, settings: Settings, ready: str = "") -> dic
 
 def _objects(settings: Settings, name: str) -> list[dict[str, Any]]:
     """Returns the JSON objects of a setting, which are separated by commas."""
-    try:
+    with error_prefix(
+        f"correct the JSON of {name} in the proxy's config", ValueError, TypeError, AttributeError
+    ):
         found: list[Any] = json.loads(f"[{settings.text(name)}]", object_hook=translated)
-    except (ValueError, TypeError, AttributeError) as error:
-        raise CommandError(f"correct the JSON of {name} in the proxy's config: {error}") from None
     if not all(isinstance(value, dict) for value in found):
         raise CommandError(f"{name} takes JSON objects, without brackets around them")
     return found

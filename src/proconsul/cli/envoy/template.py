@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from proconsul.cli.envoy.bootstrap import AGENT_CLUSTER, Bootstrap
-from proconsul.cli.errors import CommandError
+from proconsul.cli.errors import error_prefix
 from proconsul.config.sockaddr_template import Function, render
 from proconsul.envoy.api_v2 import translated, translated_cluster
 
@@ -28,7 +28,9 @@ _FUNCTIONS: Mapping[str, Function] = {
 
 def from_template(template: str, bootstrap: Bootstrap, usual: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the template's bootstrap. `usual` is the one without a template. Raises `CommandError`."""
-    try:
+    with error_prefix(
+        f"correct {TEMPLATE_SETTING} in the proxy's config", ValueError, TypeError, AttributeError
+    ):
         text = render(template, _fields(bootstrap, usual), _FUNCTIONS, _field)
         document: dict[str, Any] = json.loads(text, object_hook=translated)
         for cluster in document.get("static_resources", {}).get("clusters", ()):
@@ -41,8 +43,6 @@ def from_template(template: str, bootstrap: Bootstrap, usual: Mapping[str, Any])
             layers[:0] = [
                 layer for layer in usual["layered_runtime"]["layers"] if layer not in layers
             ]
-    except (ValueError, TypeError, AttributeError) as error:
-        raise CommandError(f"correct {TEMPLATE_SETTING} in the proxy's config: {error}") from None
     return document
 
 

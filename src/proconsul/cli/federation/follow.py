@@ -5,15 +5,13 @@ from __future__ import annotations
 import json
 
 from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
-from proconsul.cli.errors import CommandError
+from proconsul.cli.errors import error_prefix
 from proconsul.config.goflags import Parsed
 
 
 def _follow(parsed: Parsed) -> int:
-    try:
+    with error_prefix("Error following the primary datacenter"):
         result = connect(parsed).put("/v1/operator/federation/follow-primary")
-    except CommandError as error:
-        raise CommandError(f"Error following the primary datacenter: {error}") from None
     if json.loads(result)["Changed"]:
         out(
             "This datacenter now follows the new primary. Check it with `proconsul federation status`"

@@ -8,7 +8,7 @@ from typing import Any
 
 from proconsul.cli import mesh_why
 from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
-from proconsul.cli.errors import CommandError, UsageError
+from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.reports import failing_part, printable, table, two_ends
 from proconsul.config.goflags import Parsed, bool_flag
 
@@ -20,10 +20,8 @@ _Row = dict[str, Any]
 def _matrix(parsed: Parsed) -> int:
     if parsed.args:
         raise UsageError("The matrix shows all datacenters, and takes no arguments")
-    try:
+    with error_prefix("Error querying the matrix"):
         report = connect(parsed).get("/v1/internal/federation/matrix")
-    except CommandError as error:
-        raise CommandError(f"Error querying the matrix: {error}") from None
     out(json.dumps(report, indent=4) if parsed["json"] else "\n\n".join(_paragraphs(report)))
     return _EXIT_STATUS[report["State"]]
 
@@ -31,10 +29,8 @@ def _matrix(parsed: Parsed) -> int:
 def _test(parsed: Parsed) -> int:
     source, destination = two_ends(parsed, _FLAGS, "ends")
     query = {"from": source, "to": destination}
-    try:
+    with error_prefix("Error testing the path"):
         report = connect(parsed).get("/v1/internal/federation/test", query)
-    except CommandError as error:
-        raise CommandError(f"Error testing the path: {error}") from None
     lines = [f"From {source} to {destination}", *mesh_why.render_paths(report)]
     if report["Problem"] and report["Problem"]["Cause"] == "unknown-datacenter":
         lines.append("  A plain name is a datacenter. Other ends are service:NAME and server:NODE.")

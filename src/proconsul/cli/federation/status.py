@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from proconsul.cli.command import CLIENT_FLAGS, Command, columnize, connect, out
-from proconsul.cli.errors import CommandError
+from proconsul.cli.errors import error_prefix
 from proconsul.cli.reports import failing_part
 from proconsul.config.goflags import Parsed, bool_flag
 
@@ -16,10 +16,8 @@ _DASH = "-"
 
 def _show(parsed: Parsed) -> int:
     """Returns 0 if every datacenter is reachable and replication works, and 1 otherwise."""
-    try:
+    with error_prefix("Error querying federation status"):
         report = connect(parsed).get("/v1/internal/federation-status")
-    except CommandError as error:
-        raise CommandError(f"Error querying federation status: {error}") from None
     out(json.dumps(report, indent=4) if parsed["json"] else "\n".join(render(report)))
     return 0 if report["Healthy"] else 1
 

@@ -8,7 +8,7 @@ from itertools import takewhile
 from typing import Any
 
 from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
-from proconsul.cli.errors import CommandError, UsageError
+from proconsul.cli.errors import UsageError, error_prefix
 from proconsul.cli.reports import findings, table
 from proconsul.config.goflags import FlagError, Parsed, bool_flag, parse, strings_flag
 
@@ -33,10 +33,8 @@ def _predict(parsed: Parsed) -> int:
     loss = {"datacenter": datacenters, "server": parsed["server"], "gateway": parsed["gateway"]}
     if not (query := {kind: names for kind, names in loss.items() if names}):
         raise UsageError("Name a datacenter, or use -server or -gateway")
-    try:
+    with error_prefix("Error predicting the loss"):
         report = connect(parsed).get("/v1/internal/federation/what-if", query)
-    except CommandError as error:
-        raise CommandError(f"Error predicting the loss: {error}") from None
     out(json.dumps(report, indent=4) if parsed["json"] else "\n\n".join(_sections(report)))
     return _VERDICTS[report["Verdict"]][0]
 
