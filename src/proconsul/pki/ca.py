@@ -70,12 +70,12 @@ def create_root(trust: SigningId, name: str, key: PrivateKey, serial: int, now: 
     own_id = key_id(public)
     subject = common_name(name)
     builder = (
-        _new_builder(subject, subject, public, serial)
-        .not_valid_before(now - BACKDATE)
-        .not_valid_after(now + timedelta(days=ROOT_DAYS))
+        new_builder(
+            subject, subject, public, serial, now - BACKDATE, now + timedelta(days=ROOT_DAYS)
+        )
         .add_extension(_uri_names([trust.uri]), critical=False)
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-        .add_extension(_signing_usage(), critical=True)
+        .add_extension(key_usage(is_ca=True), critical=True)
         .add_extension(x509.SubjectKeyIdentifier(own_id), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier(own_id, None, None), critical=False)
     )
@@ -109,7 +109,7 @@ def sign_intermediate(
     builder = (
         _builder_for_issuer(request.subject, public, issuer, serial, now, valid)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(_signing_usage(), critical=True)
+        .add_extension(key_usage(is_ca=True), critical=True)
     )
     if uris:
         builder = builder.add_extension(_uri_names([trust.uri]), critical=False)
@@ -133,7 +133,7 @@ def sign_leaf(
     issuer = load_certificate(authority.certificate_pem)
     builder = (
         _builder_for_issuer(common_name(subject.common_name), public, issuer, serial, now, valid)
-        .add_extension(_leaf_usage(), critical=True)
+        .add_extension(key_usage(is_ca=False, is_mesh_leaf=True), critical=True)
         .add_extension(
             x509.ExtendedKeyUsage(
                 [ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH]
@@ -155,16 +155,9 @@ def cross_sign(
     """
     root, issuer = load_certificate(root_pem), load_certificate(authority.certificate_pem)
     public = public_key_of(root)
-    builder = (
-        x509.CertificateBuilder()
-        .subject_name(root.subject)
-        .issuer_name(issuer.subject)
-        .public_key(public)
-        .serial_number(serial)
-        .not_valid_before(now - BACKDATE)
-        .not_valid_after(min(now + max(CROSS_SIGNED, valid), issuer.not_valid_after_utc))
-        .add_extension(_authority_of(issuer), critical=False)
-    )
+    not_after = min(now + max(CROSS_SIGNED, valid), issuer.not_valid_after_utc)
+    builder = new_builder(root.subject, issuer.subject, public, serial, now - BACKDATE, not_after)
+    builder = builder.add_extension(authority_of(issuer), critical=False)
     for extension in root.extensions:
         if not isinstance(extension.value, x509.AuthorityKeyIdentifier):
             builder = builder.add_extension(extension.value, extension.critical)
@@ -201,15 +194,23 @@ def chain(leaf_pem: str, own_pem: str, intermediates: list[str]) -> str:
     return "".join(f"{text}\n" for text in texts)
 
 
-def _new_builder(
-    subject: x509.Name, issuer: x509.Name, public: PublicKey, serial: int
+def new_builder(
+    subject: x509.Name,
+    issuer: x509.Name,
+    public: PublicKey,
+    serial: int,
+    not_before: datetime,
+    not_after: datetime,
 ) -> x509.CertificateBuilder:
+    """Returns a certificate without extensions."""
     return (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(issuer)
         .public_key(public)
         .serial_number(serial)
+        .not_valid_before(not_before)
+        .not_valid_after(not_after)
     )
 
 
@@ -222,12 +223,11 @@ def _builder_for_issuer(
     valid: timedelta,
 ) -> x509.CertificateBuilder:
     not_before = now - BACKDATE
+    not_after = min(not_before + valid, issuer.not_valid_after_utc)
     return (
-        _new_builder(subject, issuer.subject, public, serial)
-        .not_valid_before(not_before)
-        .not_valid_after(min(not_before + valid, issuer.not_valid_after_utc))
+        new_builder(subject, issuer.subject, public, serial, not_before, not_after)
         .add_extension(x509.SubjectKeyIdentifier(key_id(public)), critical=False)
-        .add_extension(_authority_of(issuer), critical=False)
+        .add_extension(authority_of(issuer), critical=False)
     )
 
 
@@ -235,37 +235,24 @@ def _uri_names(uris: list[str]) -> x509.SubjectAlternativeName:
     return x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri) for uri in uris])
 
 
-def _authority_of(issuer: x509.Certificate) -> x509.AuthorityKeyIdentifier:
+def authority_of(issuer: x509.Certificate) -> x509.AuthorityKeyIdentifier:
+    """Returns the extension that names the issuer's key."""
     found = subject_key_id(issuer)
     if found is None:
         return x509.AuthorityKeyIdentifier.from_issuer_public_key(public_key_of(issuer))
     return x509.AuthorityKeyIdentifier(found, None, None)
 
 
-def _signing_usage() -> x509.KeyUsage:
-    return _usage(key_cert_sign=True, crl_sign=True)
-
-
-def _leaf_usage() -> x509.KeyUsage:
-    return _usage(key_encipherment=True, data_encipherment=True, key_agreement=True)
-
-
-def _usage(
-    *,
-    key_cert_sign: bool = False,
-    crl_sign: bool = False,
-    key_encipherment: bool = False,
-    data_encipherment: bool = False,
-    key_agreement: bool = False,
-) -> x509.KeyUsage:
+def key_usage(*, is_ca: bool, is_mesh_leaf: bool = False) -> x509.KeyUsage:
+    """Returns the uses that Consul allows for the key of a CA, a leaf of the mesh, or an agent."""
     return x509.KeyUsage(
         digital_signature=True,
         content_commitment=False,
-        key_encipherment=key_encipherment,
-        data_encipherment=data_encipherment,
-        key_agreement=key_agreement,
-        key_cert_sign=key_cert_sign,
-        crl_sign=crl_sign,
+        key_encipherment=not is_ca,
+        data_encipherment=is_mesh_leaf,
+        key_agreement=is_mesh_leaf,
+        key_cert_sign=is_ca,
+        crl_sign=is_ca,
         encipher_only=False,
         decipher_only=False,
     )

@@ -282,7 +282,7 @@ def check_root(root_pem: str, key_pem: str) -> None:
     root, key = load_certificate(root_pem), load_key(key_pem)
     if public_key_of(root) != key.public_key():
         raise CertificateError("RootCert and PrivateKey do not belong together")
-    if not _is_authority(root):
+    if not is_authority(root):
         raise CertificateError("RootCert is not a CA certificate (basic constraints CA:TRUE)")
     if not subject_key_id(root):
         raise CertificateError(
@@ -316,7 +316,7 @@ def check_intermediate(
     certificate, key = load_certificate(intermediate_pem), load_key(key_pem)
     if public_key_of(certificate) != key.public_key():
         raise CertificateError("intermediate cert is for a different private key")
-    if not _is_authority(certificate):
+    if not is_authority(certificate):
         raise CertificateError("intermediate is not a CA certificate")
     found = facts(certificate)
     if len(found.uris) != 1:
@@ -340,7 +340,8 @@ def check_intermediate(
     return found
 
 
-def _is_authority(certificate: x509.Certificate) -> bool:
+def is_authority(certificate: x509.Certificate) -> bool:
+    """Returns True if the certificate may sign others."""
     try:
         found = certificate.extensions.get_extension_for_oid(ExtensionOID.BASIC_CONSTRAINTS)
     except (x509.ExtensionNotFound, ValueError):

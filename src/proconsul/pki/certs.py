@@ -1,12 +1,11 @@
 """Creates keys and certificates for TLS between agents, as `consul tls` does (tlsutil/generate.go).
 
 Keys are EC P-256. As in Consul, a subject key ID is the SHA-256 of the public key's DER form. The mesh's CA,
-which signs for services, is in `pki`.
+which signs for services, is in `pki.ca`.
 """
 
 from __future__ import annotations
 
-import hashlib
 import ipaddress
 import os
 import secrets
@@ -21,6 +20,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from proconsul.pki.ca import authority_of, key_usage, new_builder
+from proconsul.pki.certificates import common_name, is_authority, key_id, key_pem_of, pem_of
 from proconsul.util import defaults
 from proconsul.util.errors import ProconsulError
 
@@ -60,18 +61,18 @@ def create_ca(
             x509.NameAttribute(NameOID.COMMON_NAME, f"Consul Agent CA {serial}"),
         ]
     )
-    key_id = _key_id(key.public_key())
+    own_id = key_id(key.public_key())
     builder = (
-        _builder(name, name, key.public_key(), serial, days, now)
-        .add_extension(_key_usage(ca=True), critical=True)
+        new_builder(name, name, key.public_key(), serial, *_validity(days, now))
+        .add_extension(key_usage(is_ca=True), critical=True)
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-        .add_extension(x509.SubjectKeyIdentifier(key_id), critical=False)
-        .add_extension(_authority(key_id), critical=False)
+        .add_extension(x509.SubjectKeyIdentifier(own_id), critical=False)
+        .add_extension(x509.AuthorityKeyIdentifier(own_id, None, None), critical=False)
     )
     permitted = [x509.DNSName(domain) for domain in name_constraints]
     if permitted:
         builder = builder.add_extension(x509.NameConstraints(permitted, None), critical=True)
-    return KeyPair(_pem(builder.sign(key, hashes.SHA256())), _key_pem(key))
+    return KeyPair(pem_of(builder.sign(key, hashes.SHA256())).encode(), key_pem_of(key).encode())
 
 
 def create_certificate(
@@ -95,13 +96,13 @@ def create_certificate(
     key = ec.generate_private_key(ec.SECP256R1())
     name = f"{role.value}.{datacenter}.{domain}"
     sans = _alternative_names(role, name, node, dns_names, ip_addresses)
-    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+    subject = common_name(name)
     builder = (
-        _builder(subject, issuer.subject, key.public_key(), _serial(), days, now)
-        .add_extension(_key_usage(ca=False), critical=True)
+        new_builder(subject, issuer.subject, key.public_key(), _serial(), *_validity(days, now))
+        .add_extension(key_usage(is_ca=False), critical=True)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(x509.SubjectKeyIdentifier(_key_id(key.public_key())), critical=False)
-        .add_extension(_authority(_issuer_key_id(issuer)), critical=False)
+        .add_extension(x509.SubjectKeyIdentifier(key_id(key.public_key())), critical=False)
+        .add_extension(authority_of(issuer), critical=False)
         .add_extension(x509.SubjectAlternativeName(sans), critical=False)
     )
     usages = {
@@ -111,7 +112,9 @@ def create_certificate(
     }[role]
     if usages:
         builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
-    return KeyPair(_pem(builder.sign(issuer_key, hashes.SHA256())), _key_pem(key))
+    return KeyPair(
+        pem_of(builder.sign(issuer_key, hashes.SHA256())).encode(), key_pem_of(key).encode()
+    )
 
 
 def load_ca(ca: KeyPair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
@@ -133,11 +136,7 @@ def load_ca(ca: KeyPair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
         raise SigningError("the CA key is not an elliptic curve key; create a new CA")
     if certificate.public_key() != key.public_key():
         raise SigningError("the CA key does not belong to the CA certificate")
-    try:
-        is_ca = certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
-    except x509.ExtensionNotFound:
-        is_ca = False
-    if not is_ca:
+    if not is_authority(certificate):
         raise SigningError(
             "the CA certificate is not allowed to sign others, because it is not a CA"
         )
@@ -180,69 +179,10 @@ def _alternative_names(
     ]
 
 
-def _builder(
-    subject: x509.Name,
-    issuer: x509.Name,
-    public_key: ec.EllipticCurvePublicKey,
-    serial: int,
-    days: int,
-    now: datetime | None,
-) -> x509.CertificateBuilder:
+def _validity(days: int, now: datetime | None) -> tuple[datetime, datetime]:
     start = (now or datetime.now(UTC)).replace(microsecond=0)
-    return (
-        x509.CertificateBuilder()
-        .subject_name(subject)
-        .issuer_name(issuer)
-        .public_key(public_key)
-        .serial_number(serial)
-        .not_valid_before(start)
-        .not_valid_after(start + timedelta(days=days))
-    )
+    return start, start + timedelta(days=days)
 
 
 def _serial() -> int:
     return secrets.randbits(128) | 1
-
-
-def _key_usage(*, ca: bool) -> x509.KeyUsage:
-    return x509.KeyUsage(
-        digital_signature=True,
-        key_encipherment=not ca,
-        key_cert_sign=ca,
-        crl_sign=ca,
-        content_commitment=False,
-        data_encipherment=False,
-        key_agreement=False,
-        encipher_only=False,
-        decipher_only=False,
-    )
-
-
-def _key_id(public_key: ec.EllipticCurvePublicKey) -> bytes:
-    der = public_key.public_bytes(
-        serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
-    )
-    return hashlib.sha256(der).digest()
-
-
-def _issuer_key_id(issuer: x509.Certificate) -> bytes:
-    try:
-        return issuer.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value.digest
-    except x509.ExtensionNotFound:
-        return x509.SubjectKeyIdentifier.from_public_key(issuer.public_key()).digest
-
-
-def _authority(key_id: bytes) -> x509.AuthorityKeyIdentifier:
-    return x509.AuthorityKeyIdentifier(key_id, None, None)
-
-
-def _pem(certificate: x509.Certificate) -> bytes:
-    return certificate.public_bytes(serialization.Encoding.PEM)
-
-
-def _key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
-    return key.private_bytes(
-        serialization.Encoding.PEM,
-        serialization.PrivateFormat.TraditionalOpenSSL,
-        serialization.NoEncryption(),
-    )
