@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+from proconsul.runtime.time_limit import wait_for_event
+
 RETRY_S_MIN = 0.25
 RETRY_S_MAX = 5.0
 """Consul waits up to 120 s. We retry earlier, so that a repaired federation is noticed sooner."""
@@ -42,12 +44,7 @@ class Signal:
     async def wait(self, timeout_s: float) -> bool:
         """Returns True at the next `fire`, or False after `timeout_s`."""
         self._event = self._event or asyncio.Event()
-        try:
-            async with asyncio.timeout(timeout_s):
-                await self._event.wait()
-        except TimeoutError:
-            return False
-        return True
+        return await wait_for_event(self._event, timeout_s)
 
 
 class Backoff:

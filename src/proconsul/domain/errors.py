@@ -12,6 +12,7 @@ DC_NOT_AVAILABLE = "Remote DC has no server currently reachable"
 NO_SERVERS = "No known Consul servers"
 OUTCOME_UNKNOWN = "the write may or may not have taken effect"
 NOT_READY_FOR_CONSISTENT_READS = "Not ready to serve consistent reads"
+RATE_LIMITED = "Rate limit reached, try again later"
 RPC_RATE_EXCEEDED = "RPC rate limit exceeded"
 RETRY_ELSEWHERE = "rate limit exceeded, try again later or against a different server"
 RETRY_LATER = (

@@ -10,6 +10,7 @@ from proconsul.cluster.rate import RETRY_S_MAX, RETRY_S_MIN, Signal
 from proconsul.cluster.retry_join import JoinFunction, Resolver
 from proconsul.federation.locator import GatewayLocator
 from proconsul.federation.names import wan_join_address
+from proconsul.runtime.time_limit import wait_for_event
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.agent")
@@ -120,11 +121,7 @@ class PrimaryGatewayRefresher:
                         "retry_interval=%gs error=No mesh gateways found",
                         delay,
                     )
-            try:
-                async with asyncio.timeout(delay):
-                    await self._wake.wait()
-            except TimeoutError:
-                continue
+            await wait_for_event(self._wake, delay)
 
 
 log = logging.getLogger("proconsul.server")

@@ -39,7 +39,7 @@ from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.clients import BUSY, BusyError, client
 from proconsul.runtime.encoder import Encoder
 from proconsul.runtime.scheduler import budget_s
-from proconsul.runtime.time_limit import TimeLimit
+from proconsul.runtime.time_limit import TimeLimit, wait_for_event
 from proconsul.util import defaults
 from proconsul.util.errors import ProconsulError
 from proconsul.util.synchronous import WOULD_WAIT, run_synchronously
@@ -440,11 +440,7 @@ class Forwarder:
     async def _pause(self, changed: asyncio.Event) -> None:
         """Waits until the leader has changed, or for a moment: the change may only be visible elsewhere."""
         step = self._config.hold_s / HOLD_STEP_FRACTION
-        try:
-            async with asyncio.timeout(self._rng.uniform(step / 8, step)):
-                await changed.wait()
-        except TimeoutError:
-            return
+        await wait_for_event(changed, self._rng.uniform(step / 8, step))
 
     def _forward(
         self,

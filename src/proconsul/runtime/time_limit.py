@@ -77,3 +77,12 @@ class TimeLimit:
         else:
             self.has_expired = True
             self._task.cancel()
+
+
+async def wait_for_event(event: asyncio.Event, timeout_s: float) -> bool:
+    """Returns True when the event is set, or False after `timeout_s`."""
+    try:
+        async with asyncio.timeout(timeout_s):
+            return await event.wait()
+    except TimeoutError:
+        return False

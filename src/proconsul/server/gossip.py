@@ -18,6 +18,7 @@ from proconsul.gossip.core.serf import Member, MemberEvent, MemberEventKind, Mem
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.transport import GossipTransport, SocketTransport
 from proconsul.runtime.loops import EventLoop
+from proconsul.runtime.time_limit import wait_for_event
 from proconsul.server.tags import server_tags
 
 if TYPE_CHECKING:
@@ -176,11 +177,7 @@ class ServerGossip:
             await flood_join(self._missing_in(wan), wan.join)
             # If thousands of servers join, one search would otherwise follow the other.
             await asyncio.sleep(self.lan.member_count() * _REST_PER_MEMBER_S)
-            try:
-                async with asyncio.timeout(FLOOD_S):
-                    await self._lan_changed.wait()
-            except TimeoutError:
-                continue
+            await wait_for_event(self._lan_changed, FLOOD_S)
 
     def _missing_in(self, wan: GossipPool) -> list[str]:
         """Returns the join addresses of the servers of this datacenter that are not alive in the WAN pool."""

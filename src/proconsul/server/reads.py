@@ -1,31 +1,24 @@
-"""How endpoints serve reads: `read` for a few rows, `scan` for many. Both support blocking queries."""
+"""How endpoints serve reads: `read` for a few rows, a `Scanner` for many. Both can block."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple, TypeVar
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from typing import Any, TypeVar
 
-from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import DomainError
+from proconsul.domain.filters.filter import EVERYTHING, Filter
 from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.rpc.blocking import BlockingQuery, block, wait_s
 from proconsul.rpc.dependencies import current
-from proconsul.runtime.scheduler import run_steps
+from proconsul.rpc.table import Call
 from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import QueryCache, Scan, ScanResult
 from proconsul.state.watch import QueryResult, Watch
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, filter_rows
 
 T = TypeVar("T")
 M = TypeVar("M", bound=QueryMeta)
-
-
-class Sharing(NamedTuple):
-    """Requests with equal fields share a response if these are equal, too."""
-
-    cache: QueryCache
-    method: str
-    authorizer: Authorizer
 
 
 class RequestError(DomainError):
@@ -54,9 +47,8 @@ def count_query(context: ServerContext, metric: str, service: str) -> None:
     context.metrics.incr(metric, 1, (("service", catalog.spelled(service)),) if known else ())
 
 
-async def _evaluate(query: Callable[[], QueryResult[T] | Steps[QueryResult[T]]]) -> QueryResult[T]:
-    result = query()
-    return result if isinstance(result, QueryResult) else await run_steps(result)
+async def _evaluate(query: Callable[[], T]) -> T:  # noqa: ASYNC124 - `block` awaits its query
+    return query()
 
 
 async def read(
@@ -77,24 +69,53 @@ async def read(
     return response(**build(value), **meta(context, index))
 
 
+def select_rows(
+    *,
+    fetch: Callable[[], QueryResult[Iterable[T]] | Steps[QueryResult[Iterable[T]]]],
+    visible: Callable[[T], bool] | None,
+    wanted: Filter = EVERYTHING,
+    build: Callable[[list[T]], dict[str, Any]],
+) -> Scan:
+    """Returns the usual query over many rows, which filters them in steps.
+
+    `fetch` reads the rows from the state. `visible` is the ACL check for one row, or None if the caller may
+    see all. `wanted` is the request's filter. `build` returns the fields of the response.
+    """
+
+    def query() -> Steps[ScanResult]:
+        result = fetch()
+        index, found, watch = result if isinstance(result, QueryResult) else (yield from result)
+        rows = list(found) if visible is None else (yield from filter_rows(found, visible))
+        return QueryResult(index, build((yield from wanted.select(rows))), watch)
+
+    return query
+
+
+class Scanner:
+    """Answers the queries over many rows of one group of endpoints."""
+
+    def __init__(self, context: ServerContext) -> None:
+        self._context, self._cache = context, QueryCache(context.store)
+
+    def scan(
+        self, method: str, request: QueryOptions, call: Call, query: Scan, response: type[M]
+    ) -> Awaitable[M]:
+        """Answers with the fields that `query` returns, directly or in steps.
+
+        Requests share an evaluation if their `method`, their fields and their authorizer are equal.
+        """
+        evaluate = partial(self._cache.get, method, request, call.authorizer, query)
+        return scan(self._context, request, evaluate, response)
+
+
 async def scan(
     context: ServerContext,
     options: QueryOptions,
-    sharing: Sharing | None,
-    query: Scan,
+    evaluate: Callable[[], Awaitable[ScanResult]],
     response: type[M],
 ) -> M:
-    """Answers a query over many rows. `query` returns the fields of the response, directly or in steps.
-
-    Without `sharing`, each request has an evaluation of its own.
-    """
+    """Answers with the fields that `evaluate` returns. Use a `Scanner` if requests can share them."""
     await _make_consistent(context, options)
-
-    def evaluate() -> Awaitable[ScanResult]:
-        if sharing is None:
-            return _evaluate(query)
-        return sharing.cache.get(sharing.method, options, sharing.authorizer, query)
-
     if options.min_query_index:
         index, fields = await _blocked(context, options, evaluate)
     else:

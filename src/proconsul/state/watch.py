@@ -14,7 +14,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.util.steps import ROWS_PER_STEP, Steps, run_to_completion
 
-T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
 Callback = Callable[[], None]
 
 _KEYS_PER_STEP = 256
@@ -306,9 +306,9 @@ class Watch:
         return both
 
 
-class QueryResult(NamedTuple, Generic[T]):
+class QueryResult(NamedTuple, Generic[T_co]):
     """A query's result: the index to block on (never 0), the value, and what wakes it."""
 
     index: int  # type: ignore[assignment]  # hides tuple.index, which nobody needs
-    value: T
+    value: T_co
     watch: Watch

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
-from contextlib import suppress
 
 import msgspec
 
@@ -21,6 +20,7 @@ from proconsul.domain.options import NodeSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.scheduler import checkpoint
+from proconsul.runtime.time_limit import wait_for_event
 from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
@@ -84,9 +84,7 @@ class AliasChecks:
                 result = self._local_result(spec, readable_name, reads_node)
                 self._update(spec.check_id, *result)
                 await asyncio.sleep(PAUSE_S)
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(REFRESH_S if name == readable_name else DENIED_S):
-                        await changed.wait()
+                await wait_for_event(changed, REFRESH_S if name == readable_name else DENIED_S)
         finally:
             for unsubscribe in unsubscribes:
                 unsubscribe()

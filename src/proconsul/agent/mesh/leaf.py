@@ -26,7 +26,7 @@ from proconsul.agent.mesh.roots import mesh_roots
 from proconsul.cluster.rate import Signal
 from proconsul.domain.base import bytes_of
 from proconsul.domain.connect import CASignRequest, IndexedCARoots, IssuedCert
-from proconsul.domain.errors import DomainError
+from proconsul.domain.errors import RATE_LIMITED, DomainError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import AHEAD_S
@@ -44,7 +44,6 @@ SPREAD_S = 30.0
 RENEW_FROM, RENEW_TO = 0.5, 0.6
 """Parts of a leaf's life between which it is renewed."""
 RETRY_S_MIN, RETRY_S_MAX = 1.0, 60.0
-RATE_LIMITED = "Rate limit reached, try again later"
 NO_CA = "cluster has no CA bootstrapped yet"
 ENTRIES_MAX = 8192
 WAIT_S_DEFAULT, WAIT_S_MAX = 300.0, 600.0

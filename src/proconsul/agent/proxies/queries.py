@@ -15,7 +15,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from proconsul.agent.mesh.leaf import NO_CA, RATE_LIMITED, LeafManager
+from proconsul.agent.mesh.leaf import NO_CA, LeafManager
 from proconsul.domain import errors
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
@@ -47,7 +47,7 @@ _OUTAGES = (
     errors.ACL_NOT_FOUND,
     BUSY,
     NO_CA,
-    RATE_LIMITED,
+    errors.RATE_LIMITED,
     "internal error: CA ",  # the leader has not set up its CA yet
     "not initialized",
 )

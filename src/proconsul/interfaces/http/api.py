@@ -238,6 +238,14 @@ class HttpApi:
         """Returns the request's ACL token, or the agent's default token."""
         return token_of(req, self.config)
 
+    def datacenter(self, req: ApiRequest) -> str:
+        """Returns `?dc`, or the agent's datacenter."""
+        return req.first("dc") or self.config.datacenter
+
+    def write_options(self, req: ApiRequest) -> dict[str, Any]:
+        """Returns the datacenter and the token, as keyword arguments for an RPC request."""
+        return {"datacenter": self.datacenter(req), "token": self.token(req)}
+
     async def decode(self, read: Callable[[bytes], T], body: bytes) -> T:
         """Returns or raises what the pure function `read` does. A large JSON body is read on a thread."""
         is_small = (

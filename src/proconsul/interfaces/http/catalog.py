@@ -158,9 +158,9 @@ def _instances(api: HttpApi, req: ApiRequest, request: ServiceSpecificRequest) -
 def gateway_services(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/catalog/gateway-services/:gateway"""
     options = query_options(req, api.config)
-    if not req.rest:
-        raise bad_request("Missing gateway name")
-    request = ServiceSpecificRequest(service_name=req.rest, **options)
+    request = ServiceSpecificRequest(
+        service_name=req.required_rest("Missing gateway name"), **options
+    )
 
     def render(out: IndexedGatewayServices) -> Response:
         head = api.meta(out, request)
@@ -175,10 +175,8 @@ def service_request(api: HttpApi, req: ApiRequest) -> ServiceSpecificRequest:
     """Returns the RPC request that all reads about one service use."""
     options = query_options(req, api.config)
     tags = req.params.get("tag")
-    if not req.rest:
-        raise bad_request("Missing service name")
     return ServiceSpecificRequest(
-        service_name=req.rest,
+        service_name=req.required_rest("Missing service name"),
         source=query_source(req, api.config),
         node_meta_filters=meta_filters(req),
         service_tags=tags,
@@ -190,9 +188,7 @@ def service_request(api: HttpApi, req: ApiRequest) -> ServiceSpecificRequest:
 def node_request(api: HttpApi, req: ApiRequest) -> NodeSpecificRequest:
     """Returns the RPC request that all reads about one node use."""
     options = query_options(req, api.config)
-    if not req.rest:
-        raise bad_request("Missing node name")
-    return NodeSpecificRequest(node=req.rest, **options)
+    return NodeSpecificRequest(node=req.required_rest("Missing node name"), **options)
 
 
 def node(api: HttpApi, req: ApiRequest) -> HandlerResult:

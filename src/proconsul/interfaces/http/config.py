@@ -49,7 +49,7 @@ def _request(api: HttpApi, req: ApiRequest, op: str, entry: c.ConfigEntry) -> Co
     if entry.KIND == c.PROXY_DEFAULTS:
         # A server of Consul 1.8 would take any name for `global`.
         entry = replace(entry, name=entry.normalize().name)
-    datacenter = req.first("dc") or api.config.datacenter
+    datacenter = api.datacenter(req)
     return ConfigEntryRequest(op, datacenter, entry, api.token(req))
 
 

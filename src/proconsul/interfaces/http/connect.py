@@ -14,12 +14,12 @@ from msgspec.structs import replace
 from proconsul.agent.mesh.connect import AuthorizeRequestError
 from proconsul.domain import connect as ca
 from proconsul.domain.base import GoStruct
-from proconsul.domain.golang.parse import GoDecodeError, parse_json
+from proconsul.domain.golang.parse import parse_json
 from proconsul.domain.json_decode import decode_struct
 from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
-from proconsul.interfaces.http.errors import bad_request
+from proconsul.interfaces.http.errors import bad_request, decode_errors
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
@@ -109,14 +109,12 @@ async def configuration(api: HttpApi, req: ApiRequest) -> Response:
 
 
 def _decode(type_: Any, body: bytes) -> Any:
-    try:
+    with decode_errors("Bad request: Request decode failed"):
         value = parse_json(body)
         if isinstance(value, dict) and "force_without_cross_signing" in value:
             value = dict(value)
             value["ForceWithoutCrossSigning"] = value.pop("force_without_cross_signing")
         return decode_struct(value, type_)
-    except GoDecodeError as error:
-        raise bad_request(f"Bad request: Request decode failed: {error}") from None
 
 
 def _waiting(options: dict[str, Any]) -> tuple[int, float]:

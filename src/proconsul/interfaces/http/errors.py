@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 
-from proconsul.domain.errors import RETRY_ELSEWHERE, RETRY_LATER, is_outcome_unknown
+from proconsul.domain.errors import (
+    ACL_NOT_FOUND,
+    PERMISSION_DENIED,
+    RATE_LIMITED,
+    RETRY_ELSEWHERE,
+    RETRY_LATER,
+    RPC_RATE_EXCEEDED,
+    is_outcome_unknown,
+)
+from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.runtime.clients import BUSY
 from proconsul.runtime.scheduler import OVER_BUDGET
 from proconsul.util.errors import ProconsulError
 
-# These texts cross RPC as plain strings. Consul, too, recognises the errors by their text alone.
-PERMISSION_DENIED = "Permission denied"
-ACL_NOT_FOUND = "ACL not found"
-RPC_RATE_EXCEEDED = "RPC rate limit exceeded"
-RATE_LIMITED = "Rate limit reached, try again later"
 NO_NAMESPACES = " - Namespaces are a Consul Enterprise feature"
 
 
@@ -32,6 +37,15 @@ def bad_request(text: str) -> HttpError:
     return HttpError(400, text)
 
 
+@contextmanager
+def decode_errors(prefix: str) -> Iterator[None]:
+    """Turns a `GoDecodeError` into a 400. The `prefix` differs between Consul's handlers."""
+    try:
+        yield
+    except GoDecodeError as error:
+        raise bad_request(f"{prefix}: {error}") from None
+
+
 def undecodable(error: Exception) -> str:
     """Returns Go's text about a body that cannot be decoded.
 
@@ -48,7 +62,7 @@ def method_not_allowed(method: str, allowed: Iterable[str]) -> HttpError:
 
 
 def translate(error: Exception) -> HttpError:
-    """Returns the HTTP form of an error that a handler raised."""
+    """Returns the HTTP form of an error that a handler raised. RPC carries only its message."""
     if isinstance(error, HttpError):
         return error
     text = str(error)

@@ -89,6 +89,6 @@ async def status(api: HttpApi, req: ApiRequest) -> Response:
 
 async def follow_primary(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/operator/federation/follow-primary: accepts the cluster that now answers as the primary."""
-    datacenter = req.first("dc") or api.config.datacenter
+    datacenter = api.datacenter(req)
     request = DCSpecificRequest(datacenter=datacenter, token=api.token(req))
     return api.json(req, {"Changed": await api.agent.rpc(methods.OPERATOR_FOLLOW_PRIMARY, request)})

@@ -41,10 +41,8 @@ def checks(api: HttpApi, req: ApiRequest) -> HandlerResult:
 def state(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/health/state/:state"""
     options = query_options(req, api.config)
-    if not req.rest:
-        raise bad_request("Missing check state")
     request = ChecksInStateRequest(
-        state=req.rest,
+        state=req.required_rest("Missing check state"),
         source=query_source(req, api.config),
         node_meta_filters=meta_filters(req),
         **options,

@@ -8,12 +8,13 @@ from msgspec.structs import replace
 
 from proconsul.domain import intention as ixn
 from proconsul.domain import mesh_requests as m
+from proconsul.domain.errors import PERMISSION_DENIED
 from proconsul.domain.golang.parse import GoDecodeError, parse_json
 from proconsul.domain.json_decode import decode_struct
 from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
-from proconsul.interfaces.http.errors import PERMISSION_DENIED, HttpError, bad_request
+from proconsul.interfaces.http.errors import HttpError, bad_request, decode_errors
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
@@ -80,22 +81,15 @@ def _decode(body: bytes) -> ixn.Intention:
 async def _apply(api: HttpApi, req: ApiRequest, op: str, row: ixn.Intention) -> Any:
     if row.permissions and row.action:  # a server of Consul 1.8 would store the action alone
         raise bad_request("Bad request: Action must be omitted if Permissions are specified")
-    request = ixn.IntentionRequest(
-        datacenter=req.first("dc") or api.config.datacenter,
-        token=api.token(req),
-        op=op,
-        intention=row,
-    )
+    request = ixn.IntentionRequest(op=op, intention=row, **api.write_options(req))
     return await api.agent.rpc(methods.INTENTION_APPLY, request)
 
 
 async def intention(api: HttpApi, req: ApiRequest) -> Response:
     """GET, PUT and DELETE /v1/connect/intentions/:id"""
     if req.request.method == "PUT":
-        try:
+        with decode_errors("Bad request: Request decode failed"):
             row = replace(await api.decode(_decode, req.request.body), id=req.rest)
-        except GoDecodeError as error:
-            raise bad_request(f"Bad request: Request decode failed: {error}") from None
         return api.json(req, {"ID": await _apply(api, req, ixn.UPDATE, row)})
     if req.request.method == "DELETE":
         await _apply(api, req, ixn.DELETE, ixn.Intention(id=req.rest))
@@ -141,10 +135,8 @@ async def exact(api: HttpApi, req: ApiRequest) -> Response:
 async def _upsert(
     api: HttpApi, req: ApiRequest, source: m.IntentionMatchEntry, to: m.IntentionMatchEntry
 ) -> Response:
-    try:
+    with decode_errors("Bad request: Request decode failed"):
         row = await api.decode(_decode, req.request.body)
-    except GoDecodeError as error:
-        raise bad_request(f"Bad request: Request decode failed: {error}") from None
     if row.source_name not in {"", source.name} or row.destination_name not in {"", to.name}:
         text = "Bad request: source and destination differ between the URL and the body"
         raise bad_request(text)

@@ -9,7 +9,6 @@ from typing import Any
 from msgspec.structs import replace
 
 from proconsul.domain.autopilot import ServerHealth
-from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.json_decode import decode_json
 from proconsul.domain.json_view import json_view
 from proconsul.domain.operator import (
@@ -24,7 +23,7 @@ from proconsul.domain.operator import (
 )
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
-from proconsul.interfaces.http.errors import HttpError, bad_request
+from proconsul.interfaces.http.errors import HttpError, bad_request, decode_errors
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Request, Response
@@ -59,10 +58,7 @@ async def raft_peer(api: HttpApi, req: ApiRequest) -> Response:
     if by_id and by_address:
         raise bad_request("Bad request: Must specify only one of ?id or ?address")
     request = RaftRemovePeerRequest(
-        datacenter=req.first("dc") or api.config.datacenter,
-        address=req.first("address"),
-        id=req.first("id"),
-        token=api.token(req),
+        address=req.first("address"), id=req.first("id"), **api.write_options(req)
     )
     method = (
         methods.OPERATOR_RAFT_REMOVE_PEER_BY_ID
@@ -75,11 +71,7 @@ async def raft_peer(api: HttpApi, req: ApiRequest) -> Response:
 
 async def transfer_leader(api: HttpApi, req: ApiRequest) -> Response:
     """POST /v1/operator/raft/transfer-leader. `?id` chooses the new leader."""
-    request = TransferLeaderRequest(
-        datacenter=req.first("dc") or api.config.datacenter,
-        id=req.first("id"),
-        token=api.token(req),
-    )
+    request = TransferLeaderRequest(id=req.first("id"), **api.write_options(req))
     out = await api.agent.rpc(methods.OPERATOR_TRANSFER_LEADER, request)
     return api.json(req, {"Success": out.success})
 
@@ -99,10 +91,8 @@ def autopilot_configuration(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 
 async def _set_autopilot(api: HttpApi, req: ApiRequest) -> Response:
-    try:
+    with decode_errors("Bad request: Error parsing autopilot config"):
         config = await api.decode(partial(decode_json, type_=AutopilotConfig), req.request.body)
-    except GoDecodeError as error:
-        raise bad_request(f"Bad request: Error parsing autopilot config: {error}") from None
     cas, index = req.has("cas"), 0
     if cas:
         try:
@@ -110,10 +100,9 @@ async def _set_autopilot(api: HttpApi, req: ApiRequest) -> Response:
         except HttpError as error:
             raise bad_request(f"Bad request: Error parsing cas value: {error.text}") from None
     request = AutopilotSetConfigRequest(
-        datacenter=req.first("dc") or api.config.datacenter,
         config=replace(config, create_index=0, modify_index=index),
         cas=cas,
-        token=api.token(req),
+        **api.write_options(req),
     )
     done = await api.agent.rpc(methods.OPERATOR_AUTOPILOT_SET_CONFIGURATION, request)
     return api.json(req, bool(done) if cas else True)
@@ -203,10 +192,9 @@ async def snapshot(api: HttpApi, req: ApiRequest) -> Response:
     """GET saves and PUT restores a snapshot. With `?stale` any server may save it."""
     saves = req.request.method == "GET"
     request = SnapshotRequest(
-        datacenter=req.first("dc") or api.config.datacenter,
-        token=api.token(req),
         allow_stale=req.has("stale"),
         op=SnapshotOp.SAVE if saves else SnapshotOp.RESTORE,
+        **api.write_options(req),
     )
     if not saves:
         _, nothing_more = await api.agent.snapshot(request, _body(req.request))

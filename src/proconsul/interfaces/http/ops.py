@@ -19,7 +19,7 @@ from proconsul.domain.operator import (
     KeyringResponse,
 )
 from proconsul.interfaces.http.api import HttpApi
-from proconsul.interfaces.http.errors import HttpError, bad_request
+from proconsul.interfaces.http.errors import HttpError, bad_request, decode_errors
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import wait_options
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
@@ -41,7 +41,8 @@ async def keyring(api: HttpApi, req: ApiRequest) -> Response:
     method = req.request.method
     key, token, factor, local_only = ("", "", 0, False)
     if method != "GET":
-        key, token, factor, local_only = await _arguments(api, req.request.body)
+        with decode_errors("Bad request: Request decode failed"):
+            key, token, factor, local_only = await api.decode(_arguments, req.request.body)
     if req.first("relay-factor"):
         factor = _relay_factor(req.first("relay-factor"))
     if raw := req.first("local-only"):
@@ -73,28 +74,24 @@ async def keyring(api: HttpApi, req: ApiRequest) -> Response:
     return api.json(req, [_row(row) for row in rows]) if method == "GET" else Response()
 
 
-async def _arguments(api: HttpApi, body: bytes) -> tuple[str, str, int, bool]:
+def _arguments(body: bytes) -> tuple[str, str, int, bool]:
     """Returns the key, the token, the relay factor and whether the request is local only."""
-    try:
-        value = await api.decode(parse_json, body)
-    except GoDecodeError as error:
-        raise bad_request(f"Bad request: Request decode failed: {error}") from None
+    value = parse_json(body)
     if value is None:
         value = {}
     if not isinstance(value, dict):
-        raise bad_request(
-            f"Bad request: Request decode failed: json: cannot unmarshal {kind_of(value)} into Go "
-            "value of type agent.keyringArgs"
+        raise GoDecodeError(
+            f"json: cannot unmarshal {kind_of(value)} into Go value of type agent.keyringArgs"
         )
     found: dict[str, Any] = {"key": "", "token": "", "relayfactor": 0, "localonly": False}
     for name, item in value.items():
         known = found.get(name.lower())
         if known is None:
-            raise bad_request(f'Bad request: Request decode failed: json: unknown field "{name}"')
+            raise GoDecodeError(f'json: unknown field "{name}"')
         if item is not None:
             if type(item) is not type(known):
-                raise bad_request(
-                    f"Bad request: Request decode failed: json: cannot unmarshal {kind_of(item)} into "
+                raise GoDecodeError(
+                    f"json: cannot unmarshal {kind_of(item)} into "
                     f"Go struct field keyringArgs.{name} of type {_GO_TYPES[type(known)]}"
                 )
             found[name.lower()] = item
@@ -161,11 +158,10 @@ async def event_fire(api: HttpApi, req: ApiRequest) -> Response:
     )
     check_event(event)
     request = EventFireRequest(
-        datacenter=req.first("dc") or api.config.datacenter,
         name=event.name,
         payload=raw_bytes(encode_event(event)),
-        token=api.token(req),
         allow_stale=True,
+        **api.write_options(req),
     )
     try:
         await api.agent.rpc(methods.INTERNAL_EVENT_FIRE, request)

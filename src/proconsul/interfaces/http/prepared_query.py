@@ -11,12 +11,12 @@ from msgspec.structs import replace
 from proconsul.agent.cache_types import PREPARED_QUERY
 from proconsul.domain import prepared_query as q
 from proconsul.domain.errors import QUERY_NOT_FOUND
-from proconsul.domain.golang.parse import GoDecodeError, parse_json
+from proconsul.domain.golang.parse import parse_json
 from proconsul.domain.json_decode import decode_struct
 from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest, QuerySource
 from proconsul.interfaces.http.api import HandlerResult, HttpApi, complete
-from proconsul.interfaces.http.errors import HttpError, bad_request
+from proconsul.interfaces.http.errors import HttpError, decode_errors
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import consistency_of, query_options, query_source
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
@@ -71,12 +71,7 @@ async def _create(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def _apply(api: HttpApi, req: ApiRequest, op: str, query: q.PreparedQuery) -> str:
-    request = q.PreparedQueryRequest(
-        datacenter=req.first("dc") or api.config.datacenter,
-        op=op,
-        query=query,
-        token=api.token(req),
-    )
+    request = q.PreparedQueryRequest(op=op, query=query, **api.write_options(req))
     return await api.agent.rpc(methods.PREPARED_QUERY_APPLY, request)
 
 
@@ -102,11 +97,9 @@ def _with_datacenters(query: Any) -> Any:
 
 
 def _decode(body: bytes) -> q.PreparedQuery:
-    try:
+    with decode_errors("Request decode failed"):
         value = _with_datacenters(parse_json(body))
         return decode_struct(value, q.PreparedQuery)
-    except GoDecodeError as error:
-        raise bad_request(f"Request decode failed: {error}") from None
 
 
 async def _get(api: HttpApi, req: ApiRequest) -> Response:

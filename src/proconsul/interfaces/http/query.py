@@ -39,6 +39,12 @@ class ApiRequest:
         values = self.params.get(name)
         return values[0] if values else ""
 
+    def required_rest(self, complaint: str) -> str:
+        """Returns `rest`. Raises `HttpError` 400 with the text `complaint` if it is empty."""
+        if not self.rest:
+            raise HttpError(400, complaint)
+        return self.rest
+
     def has(self, name: str) -> bool:
         """Returns True if the parameter is present, with or without a value."""
         return name in self.params

@@ -12,7 +12,7 @@ from proconsul.domain.catalog import (
     SERF_CHECK_ID,
 )
 from proconsul.domain.fields import declared_fields
-from proconsul.domain.golang.parse import GoDecodeError, parse_json
+from proconsul.domain.golang.parse import parse_json
 from proconsul.domain.json_decode import decode_struct
 from proconsul.domain.json_view import json_view
 from proconsul.domain.options import NodeSpecificRequest, ServiceSpecificRequest
@@ -26,7 +26,7 @@ from proconsul.domain.session import (
     SessionSpecificRequest,
 )
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
-from proconsul.interfaces.http.errors import HttpError, bad_request
+from proconsul.interfaces.http.errors import HttpError, bad_request, decode_errors
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
@@ -47,7 +47,7 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
 
     Another datacenter does not have this node, or has a different one of the same name.
     """
-    write = _write(api, req)
+    write = api.write_options(req)
     is_remote = write["datacenter"] != api.config.datacenter
     session = Session(
         node="" if is_remote else api.config.node_name,
@@ -94,13 +94,11 @@ async def _held_by_ttl(api: HttpApi, session: Session, where: dict[str, str]) ->
 
 def _merge(session: Session, body: bytes) -> Session:
     """Returns the session with the fields of the body. Unknown fields are ignored, as in Consul."""
-    try:
+    with decode_errors("Request decode failed"):
         value = parse_json(body)
         if isinstance(value, dict):
             value = {k: v for k, v in value.items() if k.lower() in _NAMES}
         given = decode_struct(value, Session)
-    except GoDecodeError as error:
-        raise bad_request(f"Request decode failed: {error}") from None
     names = {k.lower() for k, v in (value or {}).items() if v is not None}
     changes = {
         field.name: getattr(given, field.name)
@@ -129,8 +127,8 @@ def _checks_fixed(session: Session) -> Session:
 
 async def destroy(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/session/destroy/:id"""
-    session = Session(id=_named(req, "Missing session"))
-    request = SessionRequest(op=SESSION_DESTROY, session=session, **_write(api, req))
+    session = Session(id=req.required_rest("Missing session"))
+    request = SessionRequest(op=SESSION_DESTROY, session=session, **api.write_options(req))
     await api.agent.rpc(methods.SESSION_APPLY, request)
     return api.json(req, True)
 
@@ -158,7 +156,7 @@ def every(api: HttpApi, req: ApiRequest) -> HandlerResult:
 def node(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/session/node/:node"""
     options = query_options(req, api.config)
-    request = NodeSpecificRequest(node=_named(req, "Missing node name"), **options)
+    request = NodeSpecificRequest(node=req.required_rest("Missing node name"), **options)
     return _listed(api, req, methods.SESSION_NODE_SESSIONS, request)
 
 
@@ -173,15 +171,5 @@ def _listed(
 
 def _specific(api: HttpApi, req: ApiRequest) -> SessionSpecificRequest:
     options = query_options(req, api.config)
-    name = _named(req, "Missing session")
+    name = req.required_rest("Missing session")
     return SessionSpecificRequest(session_id=name, session=name, **options)
-
-
-def _named(req: ApiRequest, complaint: str) -> str:
-    if not req.rest:
-        raise bad_request(complaint)
-    return req.rest
-
-
-def _write(api: HttpApi, req: ApiRequest) -> dict[str, str]:
-    return {"datacenter": req.first("dc") or api.config.datacenter, "token": api.token(req)}

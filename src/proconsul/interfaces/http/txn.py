@@ -33,7 +33,7 @@ from proconsul.domain.txn import (
     writes,
 )
 from proconsul.interfaces.http.api import HttpApi, complete
-from proconsul.interfaces.http.errors import HttpError, bad_request
+from proconsul.interfaces.http.errors import HttpError, decode_errors
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.kv import entry_view
 from proconsul.interfaces.http.options import query_options
@@ -90,9 +90,7 @@ async def txn(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/txn"""
     ops, writing = await _operations(api, req)
     if writing:
-        request = TxnRequest(
-            datacenter=req.first("dc") or api.config.datacenter, ops=ops, token=api.token(req)
-        )
+        request = TxnRequest(datacenter=api.datacenter(req), ops=ops, token=api.token(req))
         out = await api.agent.rpc(methods.TXN_APPLY, request)
         try:
             return await complete(api.json(req, _view(out), status=409 if out.errors else 200))
@@ -124,10 +122,8 @@ async def _operations(api: HttpApi, req: ApiRequest) -> tuple[list[TxnOp] | None
             f"Request body({len(body)} bytes) too large, max size: {limit} bytes. {_LIMIT_HELP}",
             b"Connection: close\r\n",
         )
-    try:
+    with decode_errors("Failed to parse body"):
         ops = await api.decode(partial(_decode, api), body)
-    except GoDecodeError as error:
-        raise bad_request(f"Failed to parse body: {error}") from None
     return ops or None, sum(map(writes, ops))
 
 

@@ -28,7 +28,6 @@ from proconsul.domain.options import (
     ServiceSpecificRequest,
 )
 from proconsul.interfaces.http.api import HttpApi
-from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.json_body import Rows, lists_as_rows
 from proconsul.interfaces.http.options import query_options, wait_options
 from proconsul.interfaces.http.query import ApiRequest
@@ -55,9 +54,7 @@ async def nodes(api: HttpApi, req: ApiRequest) -> Response:
 async def node(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/ui/node/:node"""
     options = query_options(req, api.config)
-    if not req.rest:
-        raise bad_request("Missing node name")
-    request = NodeSpecificRequest(node=req.rest, **options)
+    request = NodeSpecificRequest(node=req.required_rest("Missing node name"), **options)
     out = await _query(api, methods.INTERNAL_NODE_INFO, request)
     if not out.dump:
         return Response(404)
@@ -99,9 +96,9 @@ async def gateway_services(api: HttpApi, req: ApiRequest) -> Response:
     It shows also under which addresses an ingress gateway offers the services.
     """
     options = query_options(req, api.config)
-    if not req.rest:
-        raise bad_request("Missing gateway name")
-    request = ServiceSpecificRequest(service_name=req.rest, **options)
+    request = ServiceSpecificRequest(
+        service_name=req.required_rest("Missing gateway name"), **options
+    )
     out = await _query(api, methods.INTERNAL_GATEWAY_SERVICE_DUMP, request)
     rows = await run_steps(_behind_gateway(api, out.dump or (), request.datacenter))
     return api.json(req, rows, api.meta(out))

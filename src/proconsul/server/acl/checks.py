@@ -19,8 +19,8 @@ from proconsul.domain.acl.types import (
     ACLNodeIdentity,
     ACLServiceIdentity,
 )
-from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.validate import is_uuid
+from proconsul.server.acl.filtering import require
 from proconsul.server.reads import RequestError
 from proconsul.state.acl import Named
 from proconsul.state.acl_queries import AclQueries
@@ -106,8 +106,7 @@ def rows_of_token(ids: list[str] | None, rows: Mapping[str, T | None]) -> list[T
     Raises `PermissionDeniedError` if one of the ids does not belong to the token, that is, to `rows`.
     """
     asked = dict.fromkeys(ids or ())
-    if not asked.keys() <= rows.keys():
-        raise PermissionDeniedError
+    require(asked.keys() <= rows.keys())
     return [row for row_id in asked if (row := rows[row_id]) is not None] or None
 
 

@@ -24,9 +24,9 @@ def sees_service(authorizer: Authorizer, service: str) -> bool:
     return not service or authorizer.service_read(service)
 
 
-def sees_check(authorizer: Authorizer, check: c.HealthCheck) -> bool:
-    """Whether a check is visible, which takes permission to read its node and its service."""
-    return authorizer.node_read(check.node) and sees_service(authorizer, check.service_name)
+def sees_row(authorizer: Authorizer, row: c.HealthCheck | c.ServiceNode) -> bool:
+    """Whether a check or an instance is visible, which takes permission to read its node and its service."""
+    return authorizer.node_read(row.node) and sees_service(authorizer, row.service_name)
 
 
 def readable_services(authorizer: Authorizer) -> Callable[[str], bool]:

@@ -22,6 +22,7 @@ from proconsul.domain.errors import ACL_DISABLED, DomainError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.rpc.table import Method, ResponseT
+from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.workers import compute
 from proconsul.server.acl.replication import AclReplication
 from proconsul.server.context import ServerContext
@@ -117,7 +118,7 @@ class AclSystem:
                 index, build(list(filter(None, (yield from map_rows(found, shown))))), watch
             )
 
-        return await scan(self.context, request, None, query, response)
+        return await scan(self.context, request, lambda: run_steps(query()), response)
 
     # -- writes ----------------------------------------------------------------------------
 

@@ -18,6 +18,7 @@ from proconsul.domain.spiffe import SpiffeServiceId
 from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.server.acl.filtering import require
 from proconsul.server.ca.authority import CertificateAuthority
 from proconsul.server.ca.secondary import SecondaryCa
 from proconsul.server.ca.signing import LeafSigner
@@ -69,14 +70,12 @@ class ConnectCa:
         self, _request: o.DCSpecificRequest, call: Call
     ) -> ca.CAConfiguration:
         self._enabled()
-        if not call.authorizer.operator_write():
-            raise PermissionDeniedError
+        require(call.authorizer.operator_write())
         return self._authority.config or ca.CAConfiguration()
 
     async def set_configuration(self, request: ca.CARequest, call: Call) -> None:
         self._enabled()
-        if not call.authorizer.operator_write():
-            raise PermissionDeniedError
+        require(call.authorizer.operator_write())
         if request.config is None:
             raise RequestError("CA configuration is missing in the request")
         await self._authority.update_configuration(request.config)
@@ -99,8 +98,7 @@ class ConnectCa:
         self._enabled()
         if not self._authority.is_primary:
             raise RequestError(NOT_PRIMARY)
-        if not call.authorizer.operator_write():
-            raise PermissionDeniedError
+        require(call.authorizer.operator_write())
         signed = await self._authority.provider().sign_intermediate(request.csr)
         log.info("signed the intermediate CA certificate of another datacenter")
         return signed

@@ -11,10 +11,9 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from proconsul.domain.ca_config import AuthorityConfig
-from proconsul.domain.errors import DomainError
+from proconsul.domain.errors import RATE_LIMITED, DomainError
 from proconsul.runtime.scheduler import FairSemaphore
 
-RATE_LIMITED = "Rate limit reached, try again later"
 WAIT_S = 0.5
 
 

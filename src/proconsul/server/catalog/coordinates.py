@@ -5,28 +5,24 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterable, Mapping
-from typing import Any
 
 from proconsul.cluster.router import Router
 from proconsul.cluster.server_members import server_of
 from proconsul.domain import coordinate as co
 from proconsul.domain import options as o
 from proconsul.domain.bounds import NAME_CHARS_MAX, too_long
-from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.gossip.core.serf import Member, MemberStatus, VivaldiCoordinate
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc import methods
 from proconsul.rpc.methods import Empty
 from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.server.acl.filtering import require
 from proconsul.server.context import ServerContext
-from proconsul.server.query_cache import QueryCache
-from proconsul.server.reads import RequestError, Sharing, read, refuse, scan
+from proconsul.server.reads import RequestError, Scanner, read, refuse, select_rows
 from proconsul.state.coordinates import is_valid
-from proconsul.state.watch import QueryResult
 from proconsul.util.errors import ProconsulError
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps, filter_rows
 
 log = logging.getLogger("proconsul.coordinate")
 
@@ -45,7 +41,7 @@ class Coordinates:
         self._context, self._wan = context, wan
         self._pending: dict[tuple[str, str], co.NodeCoordinate] = {}
         self._discarded = 0
-        self._cache = QueryCache(context.store)
+        self._scanner = Scanner(context)
 
     async def update(self, request: co.CoordinateUpdateRequest, call: Call) -> Empty:
         if not is_valid(request.coord):
@@ -54,8 +50,7 @@ class Coordinates:
         refuse(too_long("Segment", len(request.segment), SEGMENT_CHARS_MAX))
         if request.coord is None or len(request.coord.vec or ()) != DIMENSIONALITY:
             raise RequestError("incompatible coordinate")
-        if not call.authorizer.node_write(request.node):
-            raise PermissionDeniedError
+        require(call.authorizer.node_write(request.node))
         key = (go_lower(request.node), request.segment)
         if request.segment:
             self._check_segment(*key)
@@ -98,21 +93,16 @@ class Coordinates:
 
     async def list_nodes(self, request: o.DCSpecificRequest, call: Call) -> co.IndexedCoordinates:
         authorizer = call.authorizer
-
-        def query() -> Steps[QueryResult[dict[str, Any]]]:
-            index, rows, watch = self._context.store.coordinates.all(
-                readable=authorizer.node_read_any()
-            )
-            rows = yield from filter_rows(rows, lambda row: authorizer.node_read(row.node))
-            return QueryResult(index, {"coordinates": rows}, watch)
-
-        sharing = Sharing(self._cache, "ListNodes", authorizer)
-        return await scan(self._context, request, sharing, query, co.IndexedCoordinates)
+        query = select_rows(
+            fetch=lambda: self._context.store.coordinates.all(readable=authorizer.node_read_any()),
+            visible=lambda row: authorizer.node_read(row.node),
+            build=lambda rows: {"coordinates": rows},
+        )
+        return await self._scanner.scan("ListNodes", request, call, query, co.IndexedCoordinates)
 
     async def node(self, request: o.NodeSpecificRequest, call: Call) -> co.IndexedCoordinates:
         authorizer = call.authorizer.node_read
-        if not authorizer(request.node):
-            raise PermissionDeniedError
+        require(authorizer(request.node))
         return await read(
             self._context,
             request,

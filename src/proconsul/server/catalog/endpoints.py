@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -23,6 +23,7 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.filtering import (
     allowed_instances,
     readable_services,
+    sees_row,
     sees_service,
     visible_name,
 )
@@ -34,8 +35,8 @@ from proconsul.server.catalog.near import near
 from proconsul.server.catalog.registration import prepared_registration, refuse_repeated_tags
 from proconsul.server.catalog.write_permissions import authorize_deregister, authorize_register
 from proconsul.server.context import ServerContext
-from proconsul.server.query_cache import QueryCache
-from proconsul.server.reads import RequestError, Sharing, count_query, refuse, scan
+from proconsul.server.query_cache import ScanResult
+from proconsul.server.reads import RequestError, Scanner, count_query, refuse, select_rows
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.catalog.queries import CatalogQueries
 from proconsul.state.catalog.results import has_meta, tags_by_service
@@ -53,7 +54,7 @@ class Catalog:
     def __init__(self, context: ServerContext, datacenters: Callable[[], list[str]]) -> None:
         """`datacenters()` returns all known ones, the nearest first."""
         self._context, self._datacenters = context, datacenters
-        self._cache = QueryCache(context.store)
+        self._scanner = Scanner(context)
 
     async def register(self, request: c.RegisterRequest, call: Call) -> Empty:
         check_node(request.node, request.id)
@@ -86,24 +87,22 @@ class Catalog:
     async def list_nodes(self, request: o.DCSpecificRequest, call: Call) -> c.IndexedNodes:
         authorizer = call.authorizer
         wanted = await load_filter(request.filter, c.Node)
-
-        def query() -> Steps[QueryResult[dict[str, Any]]]:
-            index, rows, watch = self._context.store.catalog.nodes(
+        catalog = self._context.store.catalog
+        query = select_rows(
+            fetch=lambda: catalog.nodes(
                 request.node_meta_filters, readable=authorizer.node_read_any()
-            )
-            rows = yield from filter_rows(rows, lambda row: authorizer.node_read(row.node))
-            rows = yield from wanted.select(rows)
-            rows = near(self._context, request.source, rows, lambda row: row.node)
-            return QueryResult(index, {"nodes": rows}, watch)
-
-        sharing = Sharing(self._cache, "ListNodes", authorizer)
-        return await scan(self._context, request, sharing, query, c.IndexedNodes)
+            ),
+            visible=lambda row: authorizer.node_read(row.node),
+            wanted=wanted,
+            build=lambda rows: {"nodes": near(self._context, request.source, rows)},
+        )
+        return await self._scanner.scan("ListNodes", request, call, query, c.IndexedNodes)
 
     async def list_services(self, request: o.DCSpecificRequest, call: Call) -> c.IndexedServices:
         authorizer = call.authorizer
         wanted = await load_filter(request.filter, c.ServiceNode)
 
-        def query() -> Steps[QueryResult[dict[str, Any]]]:
+        def query() -> Steps[ScanResult]:
             if request.filter:
                 return (yield from self._chosen_services(request, wanted, authorizer))
             index, found, watch = yield from self._context.store.catalog.services(
@@ -114,12 +113,11 @@ class Catalog:
             )
             return QueryResult(index, {"services": dict(shown)}, watch)
 
-        sharing = Sharing(self._cache, "ListServices", authorizer)
-        return await scan(self._context, request, sharing, query, c.IndexedServices)
+        return await self._scanner.scan("ListServices", request, call, query, c.IndexedServices)
 
     def _chosen_services(
         self, request: o.DCSpecificRequest, wanted: Filter, authorizer: Authorizer
-    ) -> Steps[QueryResult[dict[str, Any]]]:
+    ) -> Steps[ScanResult]:
         """Returns the services with an instance that matches the filter and whose node may be read."""
         index, dump, watch = yield from self._context.store.catalog.service_dump(
             readable=authorizer.service_read_any()
@@ -134,16 +132,13 @@ class Catalog:
 
     async def service_list(self, request: o.DCSpecificRequest, call: Call) -> c.IndexedServiceList:
         authorizer = call.authorizer
-
-        def query() -> Steps[QueryResult[dict[str, Any]]]:
-            index, found, watch = yield from self._context.store.catalog.services(
-                readable=authorizer.service_read_any()
-            )
-            names = yield from filter_rows(found, authorizer.service_read)
-            return QueryResult(index, {"services": [c.ServiceName(name) for name in names]}, watch)
-
-        sharing = Sharing(self._cache, "ServiceList", authorizer)
-        return await scan(self._context, request, sharing, query, c.IndexedServiceList)
+        catalog = self._context.store.catalog
+        query = select_rows(
+            fetch=lambda: catalog.services(readable=authorizer.service_read_any()),
+            visible=authorizer.service_read,
+            build=lambda names: {"services": [c.ServiceName(name) for name in names]},
+        )
+        return await self._scanner.scan("ServiceList", request, call, query, c.IndexedServiceList)
 
     async def service_nodes(
         self, request: o.ServiceSpecificRequest, call: Call
@@ -154,32 +149,22 @@ class Catalog:
         if request.connect and not authorizer.service_read(request.service_name):
             return c.IndexedServiceNodes()
         wanted = await load_filter(request.filter, c.ServiceNode)
-
-        def query() -> Steps[QueryResult[dict[str, Any]]]:
-            catalog, name = self._context.store.catalog, request.service_name
-            index, rows, watch = yield from catalog.service_nodes(
+        catalog, name = self._context.store.catalog, request.service_name
+        query = select_rows(
+            fetch=lambda: catalog.service_nodes(
                 name and visible_name(name, authorizer, catalog.spellings),
                 tags=wanted_tags(request),
                 address=request.service_address,
                 node_meta=request.node_meta_filters,
                 connect=request.connect,
                 readable=readable_services(authorizer),
-            )
-            if not authorizer.is_unrestricted():
-                rows = yield from filter_rows(
-                    rows,
-                    lambda row: (
-                        authorizer.node_read(row.node)
-                        and sees_service(authorizer, row.service_name)
-                    ),
-                )
-            rows = yield from wanted.select(rows)
-            rows = near(self._context, request.source, rows, lambda row: row.node)
-            return QueryResult(index, {"service_nodes": rows}, watch)
-
+            ),
+            visible=None if authorizer.is_unrestricted() else partial(sees_row, authorizer),
+            wanted=wanted,
+            build=lambda rows: {"service_nodes": near(self._context, request.source, rows)},
+        )
         count_query(self._context, "consul.catalog.service.query", request.service_name)
-        sharing = Sharing(self._cache, "ServiceNodes", authorizer)
-        return await scan(self._context, request, sharing, query, c.IndexedServiceNodes)
+        return await self._scanner.scan("ServiceNodes", request, call, query, c.IndexedServiceNodes)
 
     async def node_services(
         self, request: o.NodeSpecificRequest, call: Call
@@ -189,7 +174,7 @@ class Catalog:
         authorizer = call.authorizer
         wanted = await load_filter(request.filter, c.NodeService)
 
-        def query() -> Steps[QueryResult[dict[str, Any]]]:
+        def query() -> Steps[ScanResult]:
             index, found, watch = self._context.store.catalog.node_services(
                 request.node, authorizer.node_read
             )
@@ -201,8 +186,7 @@ class Catalog:
             services = yield from wanted.select_values({row.id: row for row in allowed})
             return QueryResult(index, {"node_services": replace(found, services=services)}, watch)
 
-        sharing = Sharing(self._cache, "NodeServices", authorizer)
-        return await scan(self._context, request, sharing, query, c.IndexedNodeServices)
+        return await self._scanner.scan("NodeServices", request, call, query, c.IndexedNodeServices)
 
     async def node_service_list(
         self, request: o.NodeSpecificRequest, call: Call
@@ -212,7 +196,7 @@ class Catalog:
         authorizer = call.authorizer
         wanted = await load_filter(request.filter, c.NodeService)
 
-        def query() -> Steps[QueryResult[dict[str, Any]]]:
+        def query() -> Steps[ScanResult]:
             index, found, watch = self._context.store.catalog.node_services(
                 request.node, authorizer.node_read
             )
@@ -227,8 +211,9 @@ class Catalog:
             some = shown if services or request.filter else None
             return QueryResult(index, {"node_services": c.NodeServiceList(found.node, some)}, watch)
 
-        sharing = Sharing(self._cache, "NodeServiceList", authorizer)
-        return await scan(self._context, request, sharing, query, c.IndexedNodeServiceList)
+        return await self._scanner.scan(
+            "NodeServiceList", request, call, query, c.IndexedNodeServiceList
+        )
 
     def endpoints(self) -> list[Endpoint]:
         """All of `Catalog` except for gateways."""

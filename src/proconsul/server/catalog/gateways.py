@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
 
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog import CheckServiceNode
-from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.gateways import (
     GatewayService,
     IndexedGatewayServices,
@@ -17,9 +15,10 @@ from proconsul.domain.gateways import (
 )
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.server.acl.filtering import require
 from proconsul.server.context import ServerContext
-from proconsul.server.query_cache import QueryCache
-from proconsul.server.reads import RequestError, Sharing, scan
+from proconsul.server.query_cache import ScanResult
+from proconsul.server.reads import RequestError, Scanner
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, filter_rows, map_rows
 
@@ -29,44 +28,38 @@ class Gateways:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._cache = QueryCache(context.store)
+        self._scanner = Scanner(context)
 
     async def services(
         self, request: o.ServiceSpecificRequest, call: Call
     ) -> IndexedGatewayServices:
         """Returns the services that the config entry of a gateway names."""
         authorizer = call.authorizer
-        if not authorizer.service_read(request.service_name):
-            raise PermissionDeniedError
+        require(authorizer.service_read(request.service_name))
 
-        def query() -> Steps[QueryResult[dict[str, Any]]]:
+        def query() -> Steps[ScanResult]:
             index, rows, watch = self._context.store.gateways.services_of(request.service_name)
             shown = yield from filter_rows(rows, lambda row: _sees_names(authorizer, row))
             # Consul answers null only if ACLs are off and there are no services.
             is_null = not rows and authorizer.is_unrestricted()
             return QueryResult(index, {"services": None if is_null else shown}, watch)
 
-        sharing = Sharing(self._cache, "GatewayServices", authorizer)
-        return await scan(self._context, request, sharing, query, IndexedGatewayServices)
+        return await self._scanner.scan(
+            "GatewayServices", request, call, query, IndexedGatewayServices
+        )
 
     async def dump(self, request: o.ServiceSpecificRequest, call: Call) -> IndexedServiceDump:
         """Returns the same services with their instances."""
         if not request.service_name:
             raise RequestError("Must provide gateway name")
         authorizer = call.authorizer
-        if not authorizer.service_read(request.service_name):
-            raise PermissionDeniedError
-        return await scan(
-            self._context,
-            request,
-            Sharing(self._cache, "GatewayServiceDump", authorizer),
-            lambda: self._with_instances(request.service_name, authorizer),
-            IndexedServiceDump,
+        require(authorizer.service_read(request.service_name))
+        query = partial(self._with_instances, request.service_name, authorizer)
+        return await self._scanner.scan(
+            "GatewayServiceDump", request, call, query, IndexedServiceDump
         )
 
-    def _with_instances(
-        self, gateway: str, authorizer: Authorizer
-    ) -> Steps[QueryResult[dict[str, Any]]]:
+    def _with_instances(self, gateway: str, authorizer: Authorizer) -> Steps[ScanResult]:
         store = self._context.store
         index, services, watch = store.gateways.services_of(gateway)
         watches = []

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
 from proconsul.domain import catalog as c
 from proconsul.domain import options as o
-from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.options import QuerySource
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
@@ -15,13 +13,13 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.filtering import (
     allowed_instances,
     readable_services,
-    sees_check,
+    sees_row,
     visible_name,
 )
 from proconsul.server.catalog.near import near
 from proconsul.server.context import ServerContext
-from proconsul.server.query_cache import QueryCache
-from proconsul.server.reads import RequestError, Sharing, count_query, scan
+from proconsul.server.query_cache import ScanResult
+from proconsul.server.reads import RequestError, Scanner, count_query, select_rows
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, filter_rows
 
@@ -33,49 +31,46 @@ class HealthEndpoints:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._cache = QueryCache(context.store)
+        self._scanner = Scanner(context)
 
     async def _checks(
         self,
         method: str,
         request: o.QueryOptions,
-        authorizer: Authorizer,
-        query: Callable[[], QueryResult[list[c.HealthCheck]]],
+        call: Call,
+        fetch: Callable[[], QueryResult[list[c.HealthCheck]]],
         source: QuerySource = _NOWHERE,
     ) -> c.IndexedHealthChecks:
-        """Returns the checks from `query` that the caller may see and that match the filter."""
+        """Returns the checks from `fetch` that the caller may see and that match the filter."""
         wanted = await load_filter(request.filter, c.HealthCheck)
-
-        def shown() -> Steps[QueryResult[dict[str, Any]]]:
-            index, rows, watch = query()
-            rows = yield from filter_rows(rows, lambda row: sees_check(authorizer, row))
-            rows = yield from wanted.select(rows)
-            rows = near(self._context, source, rows, lambda row: row.node)
-            return QueryResult(index, {"health_checks": rows}, watch)
-
-        sharing = Sharing(self._cache, method, authorizer)
-        return await scan(self._context, request, sharing, shown, c.IndexedHealthChecks)
+        query = select_rows(
+            fetch=fetch,
+            visible=lambda row: sees_row(call.authorizer, row),
+            wanted=wanted,
+            build=lambda rows: {"health_checks": near(self._context, source, rows)},
+        )
+        return await self._scanner.scan(method, request, call, query, c.IndexedHealthChecks)
 
     async def checks_in_state(
         self, request: o.ChecksInStateRequest, call: Call
     ) -> c.IndexedHealthChecks:
         authorizer = call.authorizer
 
-        def query() -> QueryResult[list[c.HealthCheck]]:
+        def fetch() -> QueryResult[list[c.HealthCheck]]:
             return self._context.store.catalog.checks_in_state(
                 request.state, request.node_meta_filters, readable=authorizer.node_read_any()
             )
 
-        return await self._checks("ChecksInState", request, authorizer, query, request.source)
+        return await self._checks("ChecksInState", request, call, fetch, request.source)
 
     async def node_checks(
         self, request: o.NodeSpecificRequest, call: Call
     ) -> c.IndexedHealthChecks:
-        def query() -> QueryResult[list[c.HealthCheck]]:
+        def fetch() -> QueryResult[list[c.HealthCheck]]:
             readable = call.authorizer.node_read_any()
             return self._context.store.catalog.node_checks(request.node, readable=readable)
 
-        return await self._checks("NodeChecks", request, call.authorizer, query)
+        return await self._checks("NodeChecks", request, call, fetch)
 
     async def service_checks(
         self, request: o.ServiceSpecificRequest, call: Call
@@ -84,7 +79,7 @@ class HealthEndpoints:
             raise RequestError("Tag filtering is not supported")
         authorizer = call.authorizer
 
-        def query() -> QueryResult[list[c.HealthCheck]]:
+        def fetch() -> QueryResult[list[c.HealthCheck]]:
             catalog = self._context.store.catalog
             return catalog.service_checks(
                 visible_name(request.service_name, authorizer, catalog.spellings_in_checks),
@@ -92,7 +87,7 @@ class HealthEndpoints:
                 readable=authorizer.node_read_any() and authorizer.service_read_any(),
             )
 
-        return await self._checks("ServiceChecks", request, authorizer, query, request.source)
+        return await self._checks("ServiceChecks", request, call, fetch, request.source)
 
     async def service_nodes(
         self, request: o.ServiceSpecificRequest, call: Call
@@ -108,7 +103,7 @@ class HealthEndpoints:
         meta = (request.node_meta_filters or {}).items()
         wanted = await load_filter(request.filter, c.CheckServiceNode)
 
-        def query() -> Steps[QueryResult[dict[str, Any]]]:
+        def query() -> Steps[ScanResult]:
             store = self._context.store
             name = visible_name(request.service_name, authorizer, store.catalog.spellings)
             if request.ingress and not request.connect and not tags:
@@ -127,8 +122,9 @@ class HealthEndpoints:
             return QueryResult(index, {"nodes": rows}, watch)
 
         count_query(self._context, "consul.health.service.query", request.service_name)
-        sharing = Sharing(self._cache, "ServiceNodes", authorizer)
-        return await scan(self._context, request, sharing, query, c.IndexedCheckServiceNodes)
+        return await self._scanner.scan(
+            "ServiceNodes", request, call, query, c.IndexedCheckServiceNodes
+        )
 
     def endpoints(self) -> list[Endpoint]:
         """All of `Health`."""

@@ -11,8 +11,8 @@ from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.filtering import allowed_instances, visible_part
 from proconsul.server.context import ServerContext
-from proconsul.server.query_cache import QueryCache
-from proconsul.server.reads import Sharing, scan
+from proconsul.server.query_cache import ScanResult
+from proconsul.server.reads import Scanner
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, filter_rows, map_rows
 
@@ -22,7 +22,7 @@ class Internal:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._cache = QueryCache(context.store)
+        self._scanner = Scanner(context)
 
     async def node_info(self, request: o.NodeSpecificRequest, call: Call) -> c.IndexedNodeDump:
         return await self._dump(request, request.node, call)
@@ -37,7 +37,7 @@ class Internal:
         # Consul's NodeInfo takes no filter.
         wanted = await load_filter(options.filter if node is None else "", c.NodeInfo)
 
-        def query() -> Steps[QueryResult[dict[str, Any]]]:
+        def query() -> Steps[ScanResult]:
             index, rows, watch = self._context.store.catalog.node_dump(
                 node, readable=authorizer.node_read_any()
             )
@@ -47,15 +47,15 @@ class Internal:
             rows = yield from wanted.select(rows)
             return QueryResult(index, {"dump": rows}, watch)
 
-        sharing = Sharing(self._cache, "NodeDump" if node is None else "NodeInfo", authorizer)
-        return await scan(self._context, options, sharing, query, c.IndexedNodeDump)
+        method = "NodeDump" if node is None else "NodeInfo"
+        return await self._scanner.scan(method, options, call, query, c.IndexedNodeDump)
 
     async def service_dump(self, request: o.ServiceDumpRequest, call: Call) -> c.ServiceDump:
         kind = request.service_kind if request.use_service_kind else None
         authorizer = call.authorizer
         wanted = await load_filter(request.filter, c.CheckServiceNode)
 
-        def query() -> Steps[QueryResult[dict[str, Any]]]:
+        def query() -> Steps[ScanResult]:
             catalog, since = self._context.store.catalog, request.mesh_since
             readable = authorizer.node_read_any() and authorizer.service_read_any()
             if since is None:
@@ -67,8 +67,7 @@ class Internal:
             fields = {"nodes": rows} if since is None else self._changes(rows, since)
             return QueryResult(index, fields, watch)
 
-        sharing = Sharing(self._cache, "ServiceDump", authorizer)
-        return await scan(self._context, request, sharing, query, c.ServiceDump)
+        return await self._scanner.scan("ServiceDump", request, call, query, c.ServiceDump)
 
     def _changes(self, rows: list[c.CheckServiceNode], since: int) -> dict[str, Any]:
         """Returns the rows whose service has changed after the index `since`, and the versions of all."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from operator import attrgetter
 from typing import TypeVar
 
 from proconsul.domain.coordinate import Coordinate
@@ -13,10 +14,11 @@ from proconsul.server.context import ServerContext
 from proconsul.state.store import Store
 
 T = TypeVar("T")
+_NODE = attrgetter("node")
 
 
 def near(
-    context: ServerContext, source: QuerySource, rows: list[T], node_of: Callable[[T], str]
+    context: ServerContext, source: QuerySource, rows: list[T], node_of: Callable[[T], str] = _NODE
 ) -> list[T]:
     """Returns the rows in the order that the source of a query asks for, if it is in this datacenter."""
     if not source.node or source.datacenter != context.datacenter:

@@ -18,8 +18,8 @@ from proconsul.rpc.table import Call
 from proconsul.server.acl.filtering import require
 from proconsul.server.config_entries.admission import require_for_entries
 from proconsul.server.context import ServerContext
-from proconsul.server.query_cache import QueryCache
-from proconsul.server.reads import RequestError, Sharing, refuse, scan
+from proconsul.server.query_cache import ScanResult
+from proconsul.server.reads import RequestError, Scanner, refuse
 from proconsul.state.watch import QueryResult
 
 
@@ -28,7 +28,7 @@ class DiscoveryChain:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._cache = QueryCache(context.store)
+        self._scanner = Scanner(context)
 
     async def get(self, request: DiscoveryChainRequest, call: Call) -> DiscoveryChainResponse:
         require(call.authorizer.service_read(request.name))
@@ -44,7 +44,7 @@ class DiscoveryChain:
         )
         store = self._context.store
 
-        def query() -> QueryResult[dict[str, Any]]:
+        def query() -> ScanResult:
             require_for_entries(store, request.name, call.authorizer.service_read)
             found = store.config_entries.get(c.PROXY_DEFAULTS, c.PROXY_CONFIG_GLOBAL)
             watch = found.watch.merged(store.connect.config().watch)
@@ -52,8 +52,7 @@ class DiscoveryChain:
             entries = ChainEntries.of(store.config_entries.find)
             return QueryResult(index, self._compiled(request, entries), watch)
 
-        sharing = Sharing(self._cache, "Get", call.authorizer)
-        return await scan(self._context, request, sharing, query, DiscoveryChainResponse)
+        return await self._scanner.scan("Get", request, call, query, DiscoveryChainResponse)
 
     def _compiled(self, request: DiscoveryChainRequest, entries: ChainEntries) -> dict[str, Any]:
         config = self._context.store.connect.config().value

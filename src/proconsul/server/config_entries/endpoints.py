@@ -42,11 +42,8 @@ from proconsul.server.config_entries.intentions import (
 )
 from proconsul.server.config_entries.replication import replicator
 from proconsul.server.context import ServerContext
-from proconsul.server.query_cache import QueryCache
-from proconsul.server.reads import RequestError, Sharing, read, refuse, scan
+from proconsul.server.reads import RequestError, Scanner, read, refuse, select_rows
 from proconsul.server.subsystem import Subsystem
-from proconsul.state.watch import QueryResult
-from proconsul.util.steps import Steps, filter_rows
 
 R = TypeVar("R", ce.IndexedConfigEntries, ce.IndexedGenericConfigEntries)
 
@@ -56,7 +53,7 @@ class ConfigEntries:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._cache = QueryCache(context.store)
+        self._scanner = Scanner(context)
         self._changing_chain = FairSemaphore(1)
 
     async def apply(self, request: ce.ConfigEntryRequest, call: Call) -> bool:
@@ -137,8 +134,7 @@ class ConfigEntries:
             wanted = make(request.kind, request.name)
         except ConfigEntryError as error:
             raise RequestError(str(error)) from error
-        if not wanted.can_read(call.authorizer):
-            raise PermissionDeniedError
+        require(wanted.can_read(call.authorizer))
 
         def build(entry: c.ConfigEntry | None) -> dict[str, Any]:
             # The stored entry may spell the name differently.
@@ -178,16 +174,12 @@ class ConfigEntries:
         # A caller may be Consul 1.8, so it gets later kinds only if it names them.
         named = request.kinds if isinstance(request, o.DCSpecificRequest) else [kind]
         hidden = c.LATER_KINDS.difference(named or ())
-
-        def query() -> Steps[QueryResult[dict[str, Any]]]:
-            index, found, watch = self._context.store.config_entries.all(kind)
-            readable = yield from filter_rows(
-                found, lambda entry: entry.KIND not in hidden and entry.can_read(authorizer)
-            )
-            return QueryResult(index, shown(tuple(readable)), watch)
-
-        sharing = Sharing(self._cache, f"List {kind}", authorizer)
-        return await scan(self._context, request, sharing, query, type_)
+        query = select_rows(
+            fetch=lambda: self._context.store.config_entries.all(kind),
+            visible=lambda entry: entry.KIND not in hidden and entry.can_read(authorizer),
+            build=lambda entries: shown(tuple(entries)),
+        )
+        return await self._scanner.scan(f"List {kind}", request, call, query, type_)
 
     async def resolve_service(
         self, request: m.ServiceConfigRequest, call: Call

@@ -16,11 +16,11 @@ from proconsul.domain.bounds import excess_in_entry
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.config_entries.service_defaults import protocol_of
-from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.intention import Intention, completed
 from proconsul.domain.intention_entries import source_of
 from proconsul.domain.messages import MessageType
 from proconsul.runtime.workers import compute
+from proconsul.server.acl.filtering import require
 from proconsul.server.reads import RequestError
 from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower
@@ -119,8 +119,7 @@ async def change_source(
     name = intention.destination_name
     stored = context.store.intentions.entry(name)
     entry = stored or c.ServiceIntentionsConfigEntry(name=name)
-    if not entry.can_write(authorizer):
-        raise PermissionDeniedError
+    require(entry.can_write(authorizer))
     if entry.name != name:
         raise RequestError(f"spell the destination {go_quote(entry.name)}, as its entry does")
     changed = go_lower(intention.source_name)

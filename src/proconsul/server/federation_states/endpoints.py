@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from msgspec.structs import replace
 
 from proconsul.domain import catalog as c
@@ -11,16 +9,15 @@ from proconsul.domain import federation as f
 from proconsul.domain import options as o
 from proconsul.domain.base import is_nil
 from proconsul.domain.bounds import long_name
-from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.federation.anti_entropy import FederationStateAntiEntropy, prune_forever
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.filtering import allowed_instances
+from proconsul.server.acl.filtering import allowed_instances, require
 from proconsul.server.context import ServerContext
 from proconsul.server.federation_states.port import FederationPort
-from proconsul.server.query_cache import QueryCache
-from proconsul.server.reads import RequestError, Sharing, read, refuse, scan
+from proconsul.server.query_cache import ScanResult
+from proconsul.server.reads import RequestError, Scanner, read, refuse
 from proconsul.server.subsystem import Subsystem, Work
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps
@@ -31,11 +28,10 @@ class FederationStateEndpoints:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._cache = QueryCache(context.store)
+        self._scanner = Scanner(context)
 
     async def apply(self, request: f.FederationStateRequest, call: Call) -> bool:
-        if not call.authorizer.operator_write():
-            raise PermissionDeniedError
+        require(call.authorizer.operator_write())
         state = request.state
         if state is None or not state.datacenter:
             raise RequestError("invalid request: missing federation state datacenter")
@@ -51,8 +47,7 @@ class FederationStateEndpoints:
         return result if isinstance(result, bool) else False
 
     async def get(self, request: f.FederationStateQuery, call: Call) -> f.FederationStateResponse:
-        if not call.authorizer.operator_read():
-            raise PermissionDeniedError
+        require(call.authorizer.operator_read())
         return await read(
             self._context,
             request,
@@ -62,8 +57,7 @@ class FederationStateEndpoints:
         )
 
     async def list(self, request: o.DCSpecificRequest, call: Call) -> f.IndexedFederationStates:
-        if not call.authorizer.operator_read():
-            raise PermissionDeniedError
+        require(call.authorizer.operator_read())
         return await read(
             self._context,
             request,
@@ -77,7 +71,7 @@ class FederationStateEndpoints:
     ) -> c.DatacenterIndexedCheckServiceNodes:
         authorizer = call.authorizer
 
-        def query() -> Steps[QueryResult[dict[str, Any]]]:
+        def query() -> Steps[ScanResult]:
             index, states, watch = self._context.store.federation.all()
             found = {}
             for state in states:
@@ -86,9 +80,8 @@ class FederationStateEndpoints:
                     found[state.datacenter] = rows
             return QueryResult(index, {"datacenter_nodes": found}, watch)
 
-        sharing = Sharing(self._cache, "ListMeshGateways", authorizer)
-        return await scan(
-            self._context, request, sharing, query, c.DatacenterIndexedCheckServiceNodes
+        return await self._scanner.scan(
+            "ListMeshGateways", request, call, query, c.DatacenterIndexedCheckServiceNodes
         )
 
 

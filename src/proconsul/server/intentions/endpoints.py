@@ -6,7 +6,6 @@ A secondary that copies intentions sends writes to the primary.
 from __future__ import annotations
 
 import uuid
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -23,11 +22,12 @@ from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore, run_steps
+from proconsul.server.acl.filtering import require
 from proconsul.server.config_entries.intentions import change_source
 from proconsul.server.context import ServerContext
 from proconsul.server.intentions.replication import replicator, write_datacenter
-from proconsul.server.query_cache import QueryCache
-from proconsul.server.reads import RequestError, Sharing, refuse, scan
+from proconsul.server.query_cache import ScanResult
+from proconsul.server.reads import RequestError, Scanner, refuse
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.watch import QueryResult
 from proconsul.util.goquote import go_quote
@@ -43,7 +43,7 @@ class Intentions:
 
     def __init__(self, context: ServerContext) -> None:
         self._context = context
-        self._cache = QueryCache(context.store)
+        self._scanner = Scanner(context)
         self._changing_entry = FairSemaphore(1)
         """Two changes of one entry must not begin from the same version."""
 
@@ -107,8 +107,7 @@ class Intentions:
         return own_id
 
     def _created(self, intention: ixn.Intention, authorizer: Authorizer) -> ixn.Intention:
-        if not ixn.can_write(intention, authorizer):
-            raise PermissionDeniedError
+        require(ixn.can_write(intention, authorizer))
         if intention.id:
             raise RequestError("ID must be empty when creating a new intention")
         intention = ixn.completed(
@@ -118,8 +117,7 @@ class Intentions:
         return ixn.with_hash(intention)
 
     def _updated(self, intention: ixn.Intention, authorizer: Authorizer) -> ixn.Intention:
-        if not ixn.can_write(intention, authorizer):
-            raise PermissionDeniedError
+        require(ixn.can_write(intention, authorizer))
         self._existing(intention.id, "modify", authorizer)
         intention.check_raw()
         intention = ixn.completed(intention.updated(self._context.unix_ns()))
@@ -133,37 +131,34 @@ class Intentions:
         existing = self._context.store.intentions.get(intention_id).value
         if existing is None:
             raise RequestError(f"Cannot {verb} non-existent intention: '{intention_id}'")
-        if not ixn.can_write(existing, authorizer):
-            raise PermissionDeniedError
+        require(ixn.can_write(existing, authorizer))
 
     async def get(self, request: m.IntentionQueryRequest, call: Call) -> ixn.IndexedIntentions:
         if problem := id_problem(request.intention_id, "failed intention lookup"):
             raise RequestError(problem)
         intentions = self._context.store.intentions
 
-        def query() -> Steps[QueryResult[dict[str, Any]]]:
+        def query() -> Steps[ScanResult]:
             index, intention, watch = yield from intentions.find(request.intention_id)
             if intention is None:
                 raise RequestError(NOT_FOUND)
-            if not ixn.can_read(intention, call.authorizer):
-                raise PermissionDeniedError
+            require(ixn.can_read(intention, call.authorizer))
             return QueryResult(index, {"intentions": [intention]}, watch)
 
-        sharing = Sharing(self._cache, "Get", call.authorizer)
-        return await scan(self._context, request, sharing, query, ixn.IndexedIntentions)
+        return await self._scanner.scan("Get", request, call, query, ixn.IndexedIntentions)
 
     async def list(self, request: o.DCSpecificRequest, call: Call) -> ixn.IndexedIntentions:
         authorizer = call.authorizer
         wanted = await load_filter(request.filter, ixn.Intention)
 
-        def query() -> Steps[QueryResult[dict[str, Any]]]:
+        def query() -> Steps[ScanResult]:
             index, found, watch = yield from self._context.store.intentions.all()
             shown = yield from filter_rows(
                 found.all, lambda intention: ixn.can_read(intention, authorizer)
             )
             return QueryResult(index, {"intentions": (yield from wanted.select(shown))}, watch)
 
-        def stored() -> Steps[QueryResult[dict[str, Any]]]:
+        def stored() -> Steps[ScanResult]:
             index, found, watch = self._context.store.intentions.stored()
             rows = yield from filter_rows(found.rows, lambda row: ixn.can_read(row, authorizer))
             entries = yield from filter_rows(
@@ -171,9 +166,8 @@ class Intentions:
             )
             return QueryResult(index, {"intentions": rows, "entries": entries}, watch)
 
-        sharing = Sharing(self._cache, "List", authorizer)
         asked = stored if request.stored_intentions else query
-        return await scan(self._context, request, sharing, asked, ixn.IndexedIntentions)
+        return await self._scanner.scan("List", request, call, asked, ixn.IndexedIntentions)
 
     async def match(
         self, request: m.IntentionQueryRequest, call: Call
@@ -182,10 +176,9 @@ class Intentions:
         if match is None or match.type not in {ixn.MATCH_SOURCE, ixn.MATCH_DESTINATION}:
             raise RequestError("must specify a match type of source or destination")
         entries = match.entries or []
-        if not all(call.authorizer.intention_read(entry.name) for entry in entries):
-            raise PermissionDeniedError
+        require(all(call.authorizer.intention_read(entry.name) for entry in entries))
 
-        def query() -> Steps[QueryResult[dict[str, Any]]]:
+        def query() -> Steps[ScanResult]:
             index, found, watch = yield from self._context.store.intentions.all()
             matches, count = list[list[ixn.Intention] | None](), 0
             for entry in entries:
@@ -198,8 +191,7 @@ class Intentions:
                 yield
             return QueryResult(index, {"matches": matches}, watch)
 
-        sharing = Sharing(self._cache, "Match", call.authorizer)
-        return await scan(self._context, request, sharing, query, ixn.IndexedIntentionMatches)
+        return await self._scanner.scan("Match", request, call, query, ixn.IndexedIntentionMatches)
 
     async def check(
         self, request: m.IntentionQueryRequest, call: Call
@@ -211,8 +203,7 @@ class Intentions:
         if query.source_type != ixn.SOURCE_CONSUL:
             raise RequestError(f"unsupported SourceType: {go_quote(query.source_type)}")
         to = query.destination_name
-        if not call.authorizer.service_read(to):
-            raise PermissionDeniedError
+        require(call.authorizer.service_read(to))
         entry = m.IntentionMatchEntry(query.destination_namespace, to)
         found = (await run_steps(self._context.store.intentions.all())).value
         for intention in found.matching(ixn.MATCH_DESTINATION, entry):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import time
-from typing import Any
 
 from proconsul.domain import kv
 from proconsul.domain.acl.authorizer import Authorizer
@@ -18,11 +17,11 @@ from proconsul.server.acl.filtering import require
 from proconsul.server.context import ServerContext
 from proconsul.server.kv.leader import LockDelays, reap_forever
 from proconsul.server.kv.txn import Txn
-from proconsul.server.query_cache import QueryCache
-from proconsul.server.reads import RequestError, Sharing, read, scan
+from proconsul.server.query_cache import ScanResult
+from proconsul.server.reads import RequestError, Scanner, read, select_rows
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.watch import QueryResult
-from proconsul.util.steps import Steps, filter_rows
+from proconsul.util.steps import Steps
 
 log = logging.getLogger("proconsul.server.kvs")
 
@@ -32,7 +31,7 @@ class Kvs:
 
     def __init__(self, context: ServerContext, lock_delays: LockDelays) -> None:
         self._context, self._lock_delays = context, lock_delays
-        self._cache = QueryCache(context.store)
+        self._scanner = Scanner(context)
 
     async def apply(self, request: kv.KVSRequest, call: Call) -> bool:
         key = request.dir_ent.key
@@ -57,8 +56,7 @@ class Kvs:
         return result if isinstance(result, bool) else False
 
     async def get(self, request: kv.KeyRequest, call: Call) -> kv.IndexedDirEntries:
-        if not call.authorizer.key_read(request.key):
-            raise PermissionDeniedError
+        require(call.authorizer.key_read(request.key))
         return await read(
             self._context,
             request,
@@ -70,22 +68,21 @@ class Kvs:
     async def list(self, request: kv.KeyRequest, call: Call) -> kv.IndexedDirEntries:
         authorizer = call.authorizer
         self._require_list(authorizer, request.key)
-
-        def query() -> Steps[QueryResult[dict[str, Any]]]:
-            scopes = authorizer.key_scopes(request.key)
-            index, rows, watch = yield from self._context.store.kv.entries(request.key, scopes)
-            if not authorizer.is_unrestricted():
-                rows = yield from filter_rows(rows, lambda row: authorizer.key_read(row.key))
-            return QueryResult(index, {"entries": rows or None}, watch)
-
-        sharing = Sharing(self._cache, "List", authorizer)
-        return await scan(self._context, request, sharing, query, kv.IndexedDirEntries)
+        state = self._context.store.kv
+        query = select_rows(
+            fetch=lambda: state.entries(request.key, authorizer.key_scopes(request.key)),
+            visible=None
+            if authorizer.is_unrestricted()
+            else lambda row: authorizer.key_read(row.key),
+            build=lambda rows: {"entries": rows or None},
+        )
+        return await self._scanner.scan("List", request, call, query, kv.IndexedDirEntries)
 
     async def list_keys(self, request: kv.KeyListRequest, call: Call) -> kv.IndexedKeyList:
         authorizer = call.authorizer
         self._require_list(authorizer, request.prefix)
 
-        def query() -> Steps[QueryResult[dict[str, Any]]]:
+        def query() -> Steps[ScanResult]:
             index, keys, watch = yield from self._context.store.kv.keys(
                 request.prefix,
                 request.separator,
@@ -94,8 +91,7 @@ class Kvs:
             )
             return QueryResult(index, {"keys": keys or None}, watch)
 
-        sharing = Sharing(self._cache, "ListKeys", authorizer)
-        return await scan(self._context, request, sharing, query, kv.IndexedKeyList)
+        return await self._scanner.scan("ListKeys", request, call, query, kv.IndexedKeyList)
 
     def _require_list(self, authorizer: Authorizer, prefix: str) -> None:
         """With `acl.enable_key_list_policy`, permission to read the keys is not enough to list them."""

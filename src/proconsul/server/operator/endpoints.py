@@ -9,12 +9,12 @@ from proconsul.domain import operator as op
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.autopilot import OperatorHealthReply
-from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.raft.node import RaftNode
 from proconsul.rpc import methods
 from proconsul.rpc.methods import Empty
 from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.server.acl.filtering import require
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
 from proconsul.server.operator.autopilot import Autopilot
@@ -125,13 +125,11 @@ class OperatorEndpoints:
 
 
 def _require_read(authorizer: Authorizer) -> None:
-    if not authorizer.operator_read():
-        raise PermissionDeniedError
+    require(authorizer.operator_read())
 
 
 def _require_write(authorizer: Authorizer) -> None:
-    if not authorizer.operator_write():
-        raise PermissionDeniedError
+    require(authorizer.operator_write())
 
 
 def operator(

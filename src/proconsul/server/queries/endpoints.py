@@ -23,8 +23,8 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.server.context import ServerContext
 from proconsul.server.queries.execution import Execution, QueryNotFoundError
-from proconsul.server.query_cache import QueryCache
-from proconsul.server.reads import RequestError, Sharing, meta, read, scan
+from proconsul.server.query_cache import ScanResult
+from proconsul.server.reads import RequestError, Scanner, meta, read
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.keys import uuid_key
 from proconsul.state.prepared_queries import QueryError
@@ -39,7 +39,7 @@ class PreparedQueryEndpoints:
 
     def __init__(self, context: ServerContext, execution: Execution) -> None:
         self._context, self._execution = context, execution
-        self._cache = QueryCache(context.store)
+        self._scanner = Scanner(context)
         self._limited = FairSemaphore(1)
         """Held while a query that counts towards the limits is stored, so that the next check includes it."""
 
@@ -144,13 +144,12 @@ class PreparedQueryEndpoints:
         return await read(self._context, request, query, build, q.IndexedPreparedQueries)
 
     async def every(self, request: DCSpecificRequest, call: Call) -> q.IndexedPreparedQueries:
-        def query() -> Steps[QueryResult[dict[str, Any]]]:
+        def query() -> Steps[ScanResult]:
             index, found, watch = self._context.store.queries.all()
             shown = yield from map_rows(found, lambda row: _visible(call.authorizer, row))
             return QueryResult(index, {"queries": list(filter(None, shown)) or None}, watch)
 
-        sharing = Sharing(self._cache, "List", call.authorizer)
-        return await scan(self._context, request, sharing, query, q.IndexedPreparedQueries)
+        return await self._scanner.scan("List", request, call, query, q.IndexedPreparedQueries)
 
     async def explain(
         self, request: q.PreparedQueryExecuteRequest, call: Call

@@ -11,19 +11,17 @@ from msgspec.structs import replace
 from proconsul.domain import options as o
 from proconsul.domain import session as s
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.server.acl.filtering import require
 from proconsul.server.context import ServerContext
-from proconsul.server.query_cache import QueryCache
-from proconsul.server.reads import RequestError, Sharing, meta, read, scan
+from proconsul.server.reads import RequestError, Scanner, meta, read, select_rows
 from proconsul.server.sessions.timers import SessionTimers
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.watch import QueryResult
 from proconsul.util.goduration import format_duration_ns, parse_duration_ns
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import Steps, filter_rows
 
 TTL_NS_MAX = 24 * 3600 * 1_000_000_000
 
@@ -34,7 +32,7 @@ class Sessions:
     def __init__(self, context: ServerContext, timers: SessionTimers) -> None:
         self._context, self._timers = context, timers
         self._ttl_ns_min = int(context.config.session_ttl_min_s * 1e9)
-        self._cache = QueryCache(context.store)
+        self._scanner = Scanner(context)
 
     async def apply(self, request: s.SessionRequest, call: Call) -> str:
         session = request.session
@@ -113,14 +111,12 @@ class Sessions:
         rows: Callable[[], QueryResult[list[s.Session]]],
     ) -> s.IndexedSessions:
         authorizer = call.authorizer
-
-        def query() -> Steps[QueryResult[dict[str, Any]]]:
-            index, found, watch = rows()
-            shown = yield from filter_rows(found, lambda row: authorizer.session_read(row.node))
-            return QueryResult(index, {"sessions": shown or None}, watch)
-
-        sharing = Sharing(self._cache, method, authorizer)
-        return await scan(self._context, request, sharing, query, s.IndexedSessions)
+        query = select_rows(
+            fetch=rows,
+            visible=lambda row: authorizer.session_read(row.node),
+            build=lambda shown: {"sessions": shown or None},
+        )
+        return await self._scanner.scan(method, request, call, query, s.IndexedSessions)
 
     async def renew(self, request: s.SessionSpecificRequest, call: Call) -> s.IndexedSessions:
         session_id = _check_id(request.session_id or request.session)
@@ -149,8 +145,7 @@ def _check_id(session_id: str) -> str:
 
 
 def _require_write(authorizer: Authorizer, node: str) -> None:
-    if not authorizer.session_write(node):
-        raise PermissionDeniedError
+    require(authorizer.session_write(node))
 
 
 def _allowed(rows: list[s.Session], authorizer: Authorizer) -> dict[str, Any]:

@@ -10,13 +10,13 @@ from msgspec.structs import replace
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.rules import RulesError
-from proconsul.domain.errors import ACL_DISABLED, PermissionDeniedError
+from proconsul.domain.errors import ACL_DISABLED, ACL_NOT_FOUND, PermissionDeniedError
 from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.acl import bodies
 from proconsul.interfaces.http.api import HttpApi
-from proconsul.interfaces.http.errors import ACL_NOT_FOUND, HttpError, translate, undecodable
+from proconsul.interfaces.http.errors import HttpError, translate, undecodable
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
@@ -75,7 +75,7 @@ def found_or_403(api: HttpApi, req: ApiRequest, row: Any, out: Any) -> Response:
     return api.json(req, json_view(row), api.meta(out))
 
 
-def write_options(api: HttpApi, req: ApiRequest) -> dict[str, str]:
+def acl_write_options(api: HttpApi, req: ApiRequest) -> dict[str, str]:
     """Returns the options of a write. Our own datacenter forwards it to the primary one if needed."""
     return {"datacenter": api.config.datacenter, "token": api.token(req)}
 
@@ -135,7 +135,7 @@ async def policy(api: HttpApi, req: ApiRequest) -> Response:
     if not policy_id:
         raise refused("Missing policy ID")
     if method == "DELETE":
-        gone = r.ACLPolicyDeleteRequest(policy_id=policy_id, **write_options(api, req))
+        gone = r.ACLPolicyDeleteRequest(policy_id=policy_id, **acl_write_options(api, req))
         await api.agent.rpc(methods.ACL_POLICY_DELETE, gone)
         return api.json(req, True)
     return await _read_policy(api, req, policy_id=policy_id)
@@ -155,7 +155,7 @@ async def _read_policy(api: HttpApi, req: ApiRequest, **selector: Any) -> Respon
 
 
 async def _set_policy(api: HttpApi, req: ApiRequest, row: t.ACLPolicy) -> Response:
-    request = r.ACLPolicySetRequest(policy=row, **write_options(api, req))
+    request = r.ACLPolicySetRequest(policy=row, **acl_write_options(api, req))
     stored = await api.agent.rpc(methods.ACL_POLICY_SET, request)
     return api.json(req, json_view(stored))
 
@@ -183,7 +183,7 @@ async def role(api: HttpApi, req: ApiRequest) -> Response:
     if not role_id:
         raise refused("Missing role ID")
     if method == "DELETE":
-        gone = r.ACLRoleDeleteRequest(role_id=role_id, **write_options(api, req))
+        gone = r.ACLRoleDeleteRequest(role_id=role_id, **acl_write_options(api, req))
         await api.agent.rpc(methods.ACL_ROLE_DELETE, gone)
         return api.json(req, True)
     return await _read_role(api, req, role_id=role_id)
@@ -208,7 +208,7 @@ async def _set_role(api: HttpApi, req: ApiRequest, role_id: str) -> Response:
     row = await decoded(api, bodies.read_role, req, "Role")
     if row.id not in ("", role_id):
         raise refused("Role ID in URL and payload do not match")
-    request = r.ACLRoleSetRequest(role=replace(row, id=role_id), **write_options(api, req))
+    request = r.ACLRoleSetRequest(role=replace(row, id=role_id), **acl_write_options(api, req))
     stored = await api.agent.rpc(methods.ACL_ROLE_SET, request)
     return api.json(req, json_view(stored))
 

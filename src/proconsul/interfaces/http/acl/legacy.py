@@ -14,13 +14,13 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.errors import ACL_DISABLED, PERMISSION_DENIED, PermissionDeniedError
-from proconsul.domain.golang.parse import GoDecodeError, kind_of, parse_json
+from proconsul.domain.golang.parse import kind_of, parse_json
 from proconsul.domain.json_decode import decode_json
 from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.acl.endpoints import call_acl
 from proconsul.interfaces.http.api import HttpApi
-from proconsul.interfaces.http.errors import HttpError, bad_request
+from proconsul.interfaces.http.errors import HttpError, bad_request, decode_errors
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
@@ -47,10 +47,8 @@ async def _body(api: HttpApi, req: ApiRequest) -> ACL:
     default = ACL(type=t.TYPE_CLIENT)
     if not req.request.body:
         return default
-    try:
+    with decode_errors("Request decode failed"):
         acl = await api.decode(partial(decode_json, type_=ACL), req.request.body)
-    except GoDecodeError as error:
-        raise bad_request(f"Request decode failed: {error}") from None
     return acl if acl.type else replace(acl, type=t.TYPE_CLIENT)
 
 
@@ -115,10 +113,8 @@ async def agent_token(api: HttpApi, req: ApiRequest) -> Response:
         return text_response(401, ACL_DISABLED)
     if not (await api.agent.access.authorizer(api.token(req))).agent_write(api.config.node_name):
         raise PermissionDeniedError
-    try:
+    with decode_errors("Request decode failed"):
         value = await api.decode(parse_json, req.request.body)
-    except GoDecodeError as error:
-        raise bad_request(f"Request decode failed: {error}") from None
     if not isinstance(value, dict | None):
         raise bad_request(
             f"Request decode failed: json: cannot unmarshal {kind_of(value)} into Go value "

@@ -31,7 +31,7 @@ from proconsul.util.errors import ProconsulError
 
 async def rights(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/acl/rights[?accessor=][&dc=][&resource=&name=&access=]"""
-    datacenter, accessor = req.first("dc") or api.config.datacenter, req.first("accessor")
+    datacenter, accessor = api.datacenter(req), req.first("accessor")
     options = {
         "datacenter": datacenter,
         "token": api.token(req) or ANONYMOUS_SECRET,

@@ -21,11 +21,11 @@ from proconsul.domain.json_decode import decode_struct
 from proconsul.domain.json_view import json_view
 from proconsul.interfaces.http.acl import bodies
 from proconsul.interfaces.http.acl.endpoints import (
+    acl_write_options,
     call_acl,
     decoded,
     found_or_403,
     refused,
-    write_options,
 )
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.json_body import Rows
@@ -77,7 +77,7 @@ async def token(api: HttpApi, req: ApiRequest) -> Response:
     if not accessor:
         raise refused("Missing token ID")
     if method == "DELETE":
-        gone = r.ACLTokenDeleteRequest(token_id=accessor, **write_options(api, req))
+        gone = r.ACLTokenDeleteRequest(token_id=accessor, **acl_write_options(api, req))
         await api.agent.rpc(methods.ACL_TOKEN_DELETE, gone)
         return api.json(req, True)
     if req.has("expanded"):
@@ -144,14 +144,14 @@ async def _linked_policies(
 
 
 async def _set_token(api: HttpApi, req: ApiRequest, row: t.ACLToken, *, create: bool) -> Response:
-    request = r.ACLTokenSetRequest(acl_token=row, create=create, **write_options(api, req))
+    request = r.ACLTokenSetRequest(acl_token=row, create=create, **acl_write_options(api, req))
     stored = await api.agent.rpc(methods.ACL_TOKEN_SET, request)
     return api.json(req, json_view(stored))
 
 
 async def _clone_token(api: HttpApi, req: ApiRequest, accessor: str) -> Response:
     row = replace(await decoded(api, bodies.read_token, req, "Token"), accessor_id=accessor)
-    request = r.ACLTokenSetRequest(acl_token=row, create=True, **write_options(api, req))
+    request = r.ACLTokenSetRequest(acl_token=row, create=True, **acl_write_options(api, req))
     stored = await api.agent.rpc(methods.ACL_TOKEN_CLONE, request)
     return api.json(req, json_view(stored))
 
@@ -165,7 +165,7 @@ async def authorize(api: HttpApi, req: ApiRequest) -> Response:
         requests = await api.decode(_requests, req.request.body)
     except GoDecodeError as error:
         raise refused(f"Failed to decode request body: {error}") from None
-    datacenter = req.first("dc") or api.config.datacenter
+    datacenter = api.datacenter(req)
     found: list[ACLAuthorizationResponse] = []
     if requests and datacenter != api.config.datacenter:
         request = RemoteACLAuthorizationRequest(

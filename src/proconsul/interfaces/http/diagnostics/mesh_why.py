@@ -25,7 +25,7 @@ async def why(api: HttpApi, req: ApiRequest) -> Response:
     from proconsul.diagnostics.explanation.collector import explain
     from proconsul.diagnostics.explanation.facts import MeshCall
 
-    datacenter = req.first("dc") or api.config.datacenter
+    datacenter = api.datacenter(req)
     call = MeshCall(
         req.first("source"), req.first("destination"), datacenter, req.first("upstream-dc")
     )
