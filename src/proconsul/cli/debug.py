@@ -19,8 +19,14 @@ from typing import Any
 from proconsul.cli.client import Client
 from proconsul.cli.command import CLIENT_FLAGS, Command, connect, err, out
 from proconsul.cli.errors import CommandError, error_prefix
-from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, strings_flag
-from proconsul.util.goduration import format_duration, parse_duration
+from proconsul.config.goflags import (
+    Parsed,
+    bool_flag,
+    duration_flag,
+    string_flag,
+    strings_flag,
+)
+from proconsul.util.goduration import format_duration
 
 VERSION = 1
 INTERVAL_S, DURATION_S = 30.0, 120.0
@@ -149,7 +155,11 @@ class _Capture:
         directory.mkdir(parents=True, exist_ok=True)
         works: list[Callable[[], None]] = []
         if "metrics" in self._targets:
-            works.append(lambda: self._fetch("/v1/agent/metrics", directory / "metrics.json"))
+            works.append(
+                lambda: self._save(
+                    directory / "metrics.json", self._client.get("/v1/agent/metrics")
+                )
+            )
         if "pprof" in self._targets:
             seconds = str(max(int(self._interval_s), 1))
             for name, file in (("heap", "heap.prof"), ("goroutine", "goroutine.prof")):
@@ -177,9 +187,6 @@ class _Capture:
             work()
         except (CommandError, OSError) as error:
             err(f"==> Capture failure {error}")
-
-    def _fetch(self, path: str, file: Path) -> None:
-        self._save(file, self._client.get(path))
 
     def _logs(self, file: Path) -> None:
         deadline = time.monotonic() + self._interval_s
@@ -249,13 +256,8 @@ Usage: proconsul debug [options]
     run=_run,
     flags=(
         strings_flag("capture", f"What to record: {', '.join(TARGETS)}. May be repeated. Default: all."),
-        Flag(
-            "interval", "How often metrics are recorded.", parse_duration, INTERVAL_S,
-            value_name="duration",
-        ),
-        Flag(
-            "duration", "How long to record.", parse_duration, DURATION_S, value_name="duration"
-        ),
+        duration_flag("interval", "How often metrics are recorded.", INTERVAL_S),
+        duration_flag("duration", "How long to record.", DURATION_S),
         bool_flag("archive", "Pack the directory into an archive.", True),
         string_flag("output", "Name of directory and archive. Default: the present time."),
         *CLIENT_FLAGS,

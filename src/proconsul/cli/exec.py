@@ -14,8 +14,8 @@ from proconsul.cli.client import Client
 from proconsul.cli.command import API_FLAGS, Command, connect, err, out
 from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.cli.event import FILTER_FLAGS, check_filters
-from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag
-from proconsul.util.goduration import format_duration, parse_duration
+from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag
+from proconsul.util.goduration import format_duration
 
 PREFIX = "_rexec"
 TTL = "15s"
@@ -227,19 +227,11 @@ Usage: proconsul exec [options] [-|command...]
         *FILTER_FLAGS,
         string_flag("prefix", "Prefix of the keys that carry job and results.", PREFIX),
         bool_flag("shell", "Run the command in a shell.", True),
-        Flag(
-            "wait",
-            "How long to wait for further output before the command ends.",
-            parse_duration,
-            2.0,
-            value_name="duration",
-        ),
-        Flag(
+        duration_flag("wait", "How long to wait for further output before the command ends.", 2.0),
+        duration_flag(
             "wait-repl",
             "How long to wait for all servers to have the job, before agents are notified.",
-            parse_duration,
             0.2,
-            value_name="duration",
         ),
         bool_flag("verbose", "Print each step."),
         *API_FLAGS,

@@ -10,7 +10,7 @@ from typing import Any
 from proconsul.cli.client import Client
 from proconsul.cli.command import CLIENT_FLAGS, Command, connect, err, out
 from proconsul.cli.errors import CommandError, error_prefix
-from proconsul.config.goflags import Flag, Parsed, bool_flag, parse_int, string_flag
+from proconsul.config.goflags import Parsed, bool_flag, int_flag, string_flag
 
 RELAY_FACTOR_MAX = 5
 _CHANGES = {
@@ -93,12 +93,10 @@ Usage: proconsul keyring [options]
         string_flag("remove", "Forget this key. It must not be the one in use."),
         bool_flag("list", "List all keys and how many members have them."),
         bool_flag("list-primary", "List the keys in use and how many members use them."),
-        Flag(
+        int_flag(
             "relay-factor",
             "Send each response through this many other members, too (at most 5).",
-            parse_int,
             0,
-            value_name="int",
         ),
         bool_flag("local-only", "With -list: ask only the local datacenter's LAN pool."),
         *CLIENT_FLAGS,

@@ -12,7 +12,14 @@ from proconsul.cli.command import API_FLAGS, Command, connect, err, out
 from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.cli.locking import InUseError, Lock, Lockable, Semaphore
 from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
-from proconsul.config.goflags import Flag, Parsed, bool_flag, parse_int, string_flag
+from proconsul.config.goflags import (
+    Flag,
+    Parsed,
+    bool_flag,
+    duration_flag,
+    int_flag,
+    string_flag,
+)
 from proconsul.util.goduration import parse_duration
 
 KILL_GRACE_S = 5.0
@@ -168,21 +175,12 @@ Usage: proconsul lock [options] prefix child...
     run=_run,
     flags=(
         bool_flag("child-exit-code", "End with status 2 if the child fails."),
-        Flag("n", "How many may hold the lock at the same time.", parse_int, 1, value_name="int"),
-        Flag(
-            "monitor-retry",
-            "How often a failed check of the lock is repeated, once a second, before it counts as lost.",
-            parse_int,
-            RETRIES,
-            value_name="int",
-        ),
+        int_flag("n", "How many may hold the lock at the same time.", 1),
+        int_flag("monitor-retry", "How often a failed check of the lock is repeated, once a second, before it counts as lost.", RETRIES),
         string_flag("name", "Name of the session. Default: a name with the child's command."),
         bool_flag("pass-stdin", "Pass standard input to the child."),
         bool_flag("shell", "Run the child in a shell: the one in SHELL, or /bin/sh.", True),
-        Flag(
-            "timeout", "How long to wait for the lock. 0 means without limit.", parse_duration, 0.0,
-            value_name="duration",
-        ),
+        duration_flag("timeout", "How long to wait for the lock. 0 means without limit.", 0.0),
         Flag(
             "try", "Deprecated, use -timeout.", parse_duration, 0.0, value_name="duration",
             dest="timeout",

@@ -12,9 +12,8 @@ from typing import TypeVar
 
 from proconsul.cli.command import err
 from proconsul.cli.errors import CommandError
-from proconsul.config.goflags import Flag
+from proconsul.config.goflags import duration_flag
 from proconsul.domain import errors
-from proconsul.util.goduration import parse_duration
 
 T = TypeVar("T")
 
@@ -35,13 +34,11 @@ _PERMISSION = (
     "the token to get this permission; a new secondary copies tokens and policies from the primary"
 )
 
-WAIT_FLAG = Flag(
+WAIT_FLAG = duration_flag(
     "wait",
     "How long to wait at the start for an agent, a leader or a token that is missing. 0 fails"
     " immediately.",
-    parse_duration,
     WAIT_S,
-    value_name="duration",
 )
 
 

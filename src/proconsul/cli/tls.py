@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from proconsul.cli.command import Command, out
-from proconsul.cli.errors import CommandError, os_reason
+from proconsul.cli.errors import CommandError, file_errors
 from proconsul.config.goflags import Parsed, bool_flag, int_flag, string_flag, strings_flag
 
 if TYPE_CHECKING:
@@ -53,19 +53,16 @@ def _save(pair: KeyPair, certificate: Path, key: Path) -> None:
 
 
 def _read(path: str, what: str) -> bytes:
-    try:
+    with file_errors(f"Error reading {what}", path):
         return Path(path).read_bytes()
-    except OSError as error:
-        reason = os_reason(error)
-        raise CommandError(f"Error reading {what}: open {path}: {reason}") from None
 
 
 def _cert_create(parsed: Parsed) -> int:
     from proconsul.pki import certs
 
-    for name, what in (("ca", "ca"), ("key", "key")):
+    for name in ("ca", "key"):
         if not parsed[name]:
-            raise CommandError(f"Please provide the {what}")
+            raise CommandError(f"Please provide the {name}")
     roles = [role for role in certs.CertificateRole if parsed[role.value]]
     if len(roles) != 1:
         raise CommandError("Please provide either -server, -client, or -cli")

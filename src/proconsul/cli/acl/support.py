@@ -132,10 +132,15 @@ def selected_id(client: Client, parsed: Parsed, noun: str, list_path: str) -> st
     with error_prefix(f"Error determining {noun} ID"):
         if parsed["id"]:
             return (policy_id if noun == "policy" else role_id)(client, parsed["id"])
-        for row in client.get(list_path) or ():
-            if row["Name"] == parsed["name"]:
-                return str(row["ID"])
-        raise CommandError(f"No such {noun} with name {parsed['name']}")
+        return id_by_name(client, list_path, parsed["name"], noun)
+
+
+def id_by_name(client: Client, path: str, name: str, noun: str) -> str:
+    """Returns the id of the row with exactly this name. Raises CommandError."""
+    for row in client.get(path) or ():
+        if row["Name"] == name:
+            return str(row["ID"])
+    raise CommandError(f"No such {noun} with name {name}")
 
 
 def links(client: Client, parsed: Parsed, kind: str) -> list[AclRow]:

@@ -6,7 +6,14 @@ import ipaddress
 import re
 from functools import lru_cache
 
-from proconsul.domain.catalog import CheckServiceNode, HealthCheck, Node, NodeService
+from proconsul.domain.catalog import (
+    NODE_MAINTENANCE,
+    SERVICE_MAINTENANCE_PREFIX,
+    CheckServiceNode,
+    HealthCheck,
+    Node,
+    NodeService,
+)
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.wire import dns
 
@@ -17,8 +24,6 @@ _ADDRESSES_KEPT = 4096
 _IP_CHARS_MAX = 45
 _IPV4 = re.compile(r"(?:(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])(?:\.(?!$)|$)){4}")
 """Recognises an IPv4 address, the usual case, ten times as fast as `ipaddress`."""
-_NODE_MAINTENANCE = "_node_maintenance"
-_SERVICE_MAINTENANCE = "_service_maintenance:"
 
 
 @lru_cache(_ADDRESSES_KEPT)
@@ -106,6 +111,6 @@ def _state(service: NodeService, check: HealthCheck) -> str:
     """Returns the state with which a check counts for the weight of a service."""
     if check.service_name not in {service.service, ""}:
         return "passing"
-    if check.check_id == _NODE_MAINTENANCE or check.check_id.startswith(_SERVICE_MAINTENANCE):
+    if check.check_id == NODE_MAINTENANCE or check.check_id.startswith(SERVICE_MAINTENANCE_PREFIX):
         return "critical"
     return check.status if check.status in {"passing", "warning", "critical"} else "unknown"

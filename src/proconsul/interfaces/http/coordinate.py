@@ -7,11 +7,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from msgspec import Raw
 from msgspec.structs import replace
 
 from proconsul.agent.cache_types import CA_ROOTS
-from proconsul.domain.base import bytes_of
 from proconsul.domain.connect import CARoot, IndexedCARoots
 from proconsul.domain.coordinate import CoordinateUpdateRequest, IndexedCoordinates
 from proconsul.domain.json_view import json_view
@@ -24,7 +22,12 @@ from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
 from proconsul.net.http import Response
 from proconsul.rpc import methods
-from proconsul.wire.gotime import decode_time, format_time
+
+_PUBLIC_FIELDS = (
+    "ID", "Name", "SerialNumber", "SigningKeyID", "ExternalTrustDomain", "NotBefore", "NotAfter", "RootCert",
+    "IntermediateCerts", "Active", "PrivateKeyType", "PrivateKeyBits", "CreateIndex", "ModifyIndex",
+)  # fmt: skip
+"""The fields of a root that clients get. Its signing key is not among them."""
 
 
 def _require_coordinates(api: HttpApi) -> None:
@@ -93,7 +96,9 @@ def ca_roots(api: HttpApi, req: ApiRequest) -> HandlerResult:
         if not pem:
             return _roots(api, req, out)
         chain = "".join(
-            text for root in out.roots or () for text in (root.root_cert, *_others(root))
+            text
+            for root in out.roots or ()
+            for text in (root.root_cert, *(root.intermediate_certs or ()))
         )
         head = b"Content-Type: application/pem-certificate-chain\r\n"
         return Response(200, chain.encode(), api.meta(out) + head)
@@ -111,14 +116,6 @@ def agent_ca_roots(api: HttpApi, req: ApiRequest) -> HandlerResult:
     return api.cached(CA_ROOTS, request, lambda out: _roots(api, req, out))
 
 
-def _time(raw: Raw) -> str:
-    return format_time(decode_time(bytes_of(raw)))
-
-
-def _others(root: CARoot) -> list[str]:
-    return root.intermediate_certs or []
-
-
 def _roots(api: HttpApi, req: ApiRequest, out: IndexedCARoots) -> Response:
     roots = Rows(out.roots or (), _root)
     tree = {"ActiveRootID": out.active_root_id, "TrustDomain": out.trust_domain, "Roots": roots}
@@ -126,19 +123,5 @@ def _roots(api: HttpApi, req: ApiRequest, out: IndexedCARoots) -> Response:
 
 
 def _root(root: CARoot) -> dict[str, Any]:
-    return {
-        "ID": root.id,
-        "Name": root.name,
-        "SerialNumber": root.serial_number,
-        "SigningKeyID": root.signing_key_id,
-        "ExternalTrustDomain": root.external_trust_domain,
-        "NotBefore": _time(root.raw_not_before),
-        "NotAfter": _time(root.raw_not_after),
-        "RootCert": root.root_cert,
-        "IntermediateCerts": root.intermediate_certs,
-        "Active": root.active,
-        "PrivateKeyType": root.private_key_type,
-        "PrivateKeyBits": root.private_key_bits,
-        "CreateIndex": root.create_index,
-        "ModifyIndex": root.modify_index,
-    }
+    view = json_view(root)
+    return {name: view[name] for name in _PUBLIC_FIELDS}

@@ -16,6 +16,7 @@ from proconsul.domain.bounds import excess_in_entry
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.config_entries.service_defaults import protocol_of
+from proconsul.domain.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.intention import Intention, completed
 from proconsul.domain.intention_entries import source_of
 from proconsul.domain.messages import MessageType
@@ -28,8 +29,6 @@ from proconsul.util.goquote import go_quote
 
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
-
-_HTTP_PROTOCOLS = frozenset({"http", "http2", "grpc"})
 
 
 async def validate_entry(entry: c.ConfigEntry) -> None:
@@ -80,7 +79,7 @@ def check_fit(store: Store, entry: c.ConfigEntry) -> None:
     for destination in filter(None, concerned):
         protocol = _protocol(store, destination.name, entry)
         has_permissions = any(source.permissions for source in destination.sources or ())
-        if has_permissions and protocol not in _HTTP_PROTOCOLS:
+        if has_permissions and protocol not in HTTP_PROTOCOLS:
             raise RequestError(
                 f"service {go_quote(destination.name)} has protocol {go_quote(protocol)}, which is "
                 "incompatible with L7 intentions permissions: its service-defaults need the protocol "

@@ -59,7 +59,7 @@ async def _set(api: HttpApi, req: ApiRequest, acl: ACL) -> Response:
 
 async def destroy(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/acl/destroy/:secret"""
-    acl = ACL(id=_named(req))
+    acl = ACL(id=req.required_rest("Missing ACL"))
     request = r.ACLRequest(op="delete", acl=acl, **_primary(api), token=api.token(req))
     await api.agent.rpc(methods.ACL_APPLY, request)
     return api.json(req, True)
@@ -89,7 +89,7 @@ async def every(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def _get(api: HttpApi, req: ApiRequest) -> r.IndexedACLs:
-    request = r.ACLSpecificRequest(acl=_named(req), **_options(api, req))
+    request = r.ACLSpecificRequest(acl=req.required_rest("Missing ACL"), **_options(api, req))
     return await call_acl(api, methods.ACL_GET, request)
 
 
@@ -99,12 +99,6 @@ def _options(api: HttpApi, req: ApiRequest) -> dict[str, Any]:
 
 def _primary(api: HttpApi) -> dict[str, str]:
     return {"datacenter": api.config.primary_datacenter}
-
-
-def _named(req: ApiRequest) -> str:
-    if not req.rest:
-        raise bad_request("Missing ACL")
-    return req.rest
 
 
 async def agent_token(api: HttpApi, req: ApiRequest) -> Response:
