@@ -1,8 +1,8 @@
 """Tokens, policies and roles that only other servers know.
 
 Client agents ask their servers for them. Servers of a secondary without token replication ask the primary
-datacenter. Answers are remembered until the ACLs change, at most for their TTL. Concurrent callers that need
-the same answer share one call. If nobody answers, `down_policy` decides whether old answers still
+datacenter. Responses are cached until the ACLs change, at most for their TTL. Concurrent callers that need
+the same response share one call. If no server responds, `down_policy` decides whether old responses still
 count. This is the part of `ACLResolver` in agent/consul/acl.go that makes calls.
 """
 
@@ -37,8 +37,8 @@ ROWS_MAX = 1024
 TTL_FRACTION = 20
 """While ACLs change all the time, cached rows still live for this part of `token_ttl`."""
 INDEX_WITHOUT_TOKENS = 1
-"""The index of an answer from servers that never had a token. They may be about to copy the primary's, so a
-client does not remember that they do not know one."""
+"""The index of a response from servers that never had a token. They may be about to copy the primary's, so a
+client does not cache that they do not know one."""
 
 
 class Environment(NamedTuple):
@@ -63,58 +63,58 @@ class AclRemoteError(ProconsulError):
 
 
 class TokenChanged(Exception):
-    """A token has other policies or roles than we remember. It must be looked up again."""
+    """A token has other policies or roles than its cached copy. It must be looked up again."""
 
 
 class Until:
-    """The moment until which an answer is valid that was made of several parts; None is forever."""
+    """The time until which a response is valid that was made of several parts; None is forever."""
 
     def __init__(self) -> None:
-        self.moment: float | None = None
+        self.deadline: float | None = None
 
-    def limit(self, moment: float) -> None:
-        """One of the parts is valid until `moment`."""
-        self.moment = moment if self.moment is None else min(self.moment, moment)
+    def limit(self, deadline: float) -> None:
+        """One of the parts is valid until `deadline`."""
+        self.deadline = deadline if self.deadline is None else min(self.deadline, deadline)
 
 
-class _Answer(NamedTuple, Generic[T]):
+class _CacheEntry(NamedTuple, Generic[T]):
     value: T | None
     """None if the row does not exist."""
     at: float
 
 
 class Memory(Generic[T]):
-    """The last answers for one kind of rows, by id or secret. If there are too many, the oldest go."""
+    """The last responses for one kind of rows, by id or secret. If there are too many, the oldest go."""
 
     def __init__(self, noun: str, ttl_s: float, most: int, monotonic: Callable[[], float]) -> None:
         self.noun, self.ttl_s = noun, ttl_s
         self._most, self._monotonic = most, monotonic
-        self._answers: dict[str, _Answer[T]] = {}
-        self._absent: dict[str, _Answer[T]] = {}
+        self._entries: dict[str, _CacheEntry[T]] = {}
+        self._absent: dict[str, _CacheEntry[T]] = {}
         """Rows that do not exist are kept apart, so that invented tokens cannot push out real ones."""
         self.expired_at = -math.inf
         """Responses up to this time are used only while the servers are unreachable."""
 
-    def get(self, key: str) -> _Answer[T] | None:
-        return self._answers.get(key) or self._absent.get(key)
+    def get(self, key: str) -> _CacheEntry[T] | None:
+        return self._entries.get(key) or self._absent.get(key)
 
-    def is_fresh(self, answer: _Answer[T]) -> bool:
-        return answer.at > self.expired_at and self._monotonic() - answer.at < self.ttl_s
+    def is_fresh(self, response: _CacheEntry[T]) -> bool:
+        return response.at > self.expired_at and self._monotonic() - response.at < self.ttl_s
 
     def put(self, key: str, value: T | None) -> None:
         self.forget(key)
-        answers = self._absent if value is None else self._answers
-        answers[key] = _Answer(value, self._monotonic())
-        if len(answers) > self._most:
-            del answers[next(iter(answers))]
+        responses = self._absent if value is None else self._entries
+        responses[key] = _CacheEntry(value, self._monotonic())
+        if len(responses) > self._most:
+            del responses[next(iter(responses))]
 
     def forget(self, key: str) -> None:
-        self._answers.pop(key, None)
+        self._entries.pop(key, None)
         self._absent.pop(key, None)
 
 
 class RemoteRows:
-    """What one agent asks others, and remembers."""
+    """Fetches and caches the rows that only other servers have."""
 
     def __init__(
         self, settings: AclSettings, environment: Environment, *, may_be_disabled: bool
@@ -127,7 +127,7 @@ class RemoteRows:
         self.policies: Memory[ACLPolicy] = Memory("policy", settings.policy_ttl_s, ROWS_MAX, now)
         self.roles: Memory[ACLRole] = Memory("role", settings.role_ttl_s, ROWS_MAX, now)
         self._calls: dict[tuple[str, ...], asyncio.Future[Any]] = {}
-        """Calls under way, by what they ask for."""
+        """Calls in flight, by what they ask for."""
         self._cached = asyncio.Event()
         """Set when the first token after an expiry is cached."""
         self._index = 0
@@ -196,9 +196,9 @@ class RemoteRows:
         )
         return await self._env.call(methods.ACL_TOKEN_READ, request)
 
-    async def _ask_token(self, secret: str, known: _Answer[ACLToken] | None) -> ACLToken | None:
+    async def _ask_token(self, secret: str, known: _CacheEntry[ACLToken] | None) -> ACLToken | None:
         try:
-            answer = await self._read_token(secret)
+            response = await self._read_token(secret)
         except (ProconsulError, TimeoutError) as error:
             self._watch_from(0)
             self._note_disabled(error)
@@ -210,14 +210,14 @@ class RemoteRows:
                 return known.value
             self.tokens.forget(secret)
             raise AclRemoteError(error) from error
-        self._watch_from(answer.index)
-        token: ACLToken | None = answer.token
-        if token is not None and token.local and answer.source_datacenter != self._env.datacenter:
+        self._watch_from(response.index)
+        token: ACLToken | None = response.token
+        if token is not None and token.local and response.source_datacenter != self._env.datacenter:
             self.tokens.put(secret, None)
             raise errors.PermissionDeniedError(
-                f'This is a local token in datacenter "{answer.source_datacenter}"'
+                f'This is a local token in datacenter "{response.source_datacenter}"'
             )
-        if token is None and answer.index <= INDEX_WITHOUT_TOKENS:
+        if token is None and response.index <= INDEX_WITHOUT_TOKENS:
             self.tokens.forget(secret)
         else:
             self.tokens.put(secret, token)
@@ -296,7 +296,7 @@ class RemoteRows:
     def _shared(
         self, key: tuple[str, ...], ask: Callable[[], Coroutine[Any, Any, Any]]
     ) -> asyncio.Future[Any]:
-        """The call that is under way for `key`, or a new one."""
+        """The call that is in flight for `key`, or a new one."""
         call = self._calls.get(key)
         if call is None:
             call = self._calls[key] = self._env.spawn(f"acl {key[0]}", _outcome(ask()))
@@ -305,7 +305,7 @@ class RemoteRows:
 
     @property
     def _extends(self) -> bool:
-        """Whether old answers count while nobody gives new ones."""
+        """Whether old responses count while nobody gives new ones."""
         return self._settings.down_policy in {"extend-cache", "async-cache"}
 
     def _note_disabled(self, error: Exception) -> None:
@@ -320,7 +320,7 @@ def _existing(rows: Iterable[T | None]) -> list[T]:
 
 
 async def _outcome(ask: Coroutine[Any, Any, Any]) -> Any:
-    """The answer or the error, as a value: a failed call may have nobody left who waits for it."""
+    """The response or the error, as a value: a failed call may have nobody left who waits for it."""
     try:
         return await ask
     except (ProconsulError, TokenChanged) as error:
@@ -328,7 +328,7 @@ async def _outcome(ask: Coroutine[Any, Any, Any]) -> Any:
 
 
 async def _result(call: asyncio.Future[Any]) -> Any:
-    """The answer of a shared call. Raises its error."""
+    """The response of a shared call. Raises its error."""
     found = await asyncio.shield(call)
     if isinstance(found, Exception):
         raise found

@@ -1,7 +1,7 @@
 """Turns tokens into authorizers, on servers and on client agents (`ACLResolver` in agent/consul/acl.go).
 
-`known` answers at once, for most calls by one look into a dictionary. `resolve` may have to ask other
-servers. What follows from this server's own state is remembered until that state changes. Tokens with
+`known` returns synchronously, for most calls by one look into a dictionary. `resolve` may have to ask other
+servers. What follows from this server's own state is cached until that state changes. Tokens with
 equal rules get the same authorizer, so that their reads are shared.
 """
 
@@ -67,7 +67,7 @@ class TokenResolver:
         self._known: dict[str, tuple[Authorizer, float | None]] = {}
         self._following = False
         self._changes = 0
-        """How often something changed that rights depend on."""
+        """How often something changed that permissions depend on."""
         self._failures = LogDeduplicator()
         self._parse = lru_cache(POLICIES_MAX)(parse_rules)
         self._compiling = WeakValueDictionary[Hashable, asyncio.Lock]()
@@ -96,7 +96,7 @@ class TokenResolver:
         return None if found is WOULD_WAIT else found
 
     async def resolve(self, secret: str) -> Authorizer:
-        """The rights of a token. Raises as `known` does."""
+        """The permissions of a token. Raises as `known` does."""
         if not self.enabled:
             return EVERYTHING
         if secret in ROOTS:
@@ -114,7 +114,7 @@ class TokenResolver:
             return self._down if self.enabled else EVERYTHING
         found = await self._authorizer_of(policies)
         if self._changes == changes:  # a change in the meantime may be missing from the result
-            self._remember(secret, found, until.moment)
+            self._cache(secret, found, until.deadline)
         return found
 
     async def roles_of(self, secret: str) -> tuple[ACLToken, list[ACLRole]]:
@@ -152,7 +152,7 @@ class TokenResolver:
 
     # -- rules -----------------------------------------------------------------------------
 
-    def _remember(self, secret: str, found: Authorizer, until: float | None) -> None:
+    def _cache(self, secret: str, found: Authorizer, until: float | None) -> None:
         if len(self._known) >= ENTRIES_MAX:
             self._known.clear()
         self._known[secret] = found, until

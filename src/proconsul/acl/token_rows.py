@@ -32,7 +32,7 @@ ATTEMPTS_MAX = 5
 class TokenSource(Protocol):
     """The rows that are known here.
 
-    Each answer is (whether it is final, the row). If it is not final, other servers may know the row.
+    Each result is (whether it is final, the row). If it is not final, other servers may know the row.
     The links of a role may have outdated names, or refer to deleted policies.
     """
 
@@ -43,7 +43,7 @@ class TokenSource(Protocol):
     def role(self, role_id: str) -> tuple[bool, ACLRole | None]: ...
 
     def on_change(self, callback: Callable[[], None]) -> None:
-        """Calls `callback` once, as soon as any answer may have changed."""
+        """Calls `callback` once, as soon as any result may have changed."""
         ...
 
 

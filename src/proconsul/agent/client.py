@@ -33,12 +33,12 @@ from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.transport import SocketTransport
 from proconsul.net.tls_config import TlsConfig, TlsContexts
+from proconsul.rpc.admission import decode_response
 from proconsul.rpc.caller import with_options
 from proconsul.rpc.cross_dc import CALL_S
 from proconsul.rpc.dependencies import Dependencies
 from proconsul.rpc.dialer import HopError
 from proconsul.rpc.direct_dialer import DirectDialer
-from proconsul.rpc.expansion import decode_response
 from proconsul.rpc.limits import Rates
 from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.pool import ConnectionPool

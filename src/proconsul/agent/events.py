@@ -154,6 +154,7 @@ class UserEvents:
     def _apply_filters(self) -> Steps[None]:
         """Applies the filters of the waiting events in order, and in steps, since they may be slow."""
         while self._waiting:
+            yield
             event = self._waiting[0].event
             try:
                 if self._matches(event):
@@ -163,8 +164,6 @@ class UserEvents:
             except Exception:
                 log.exception("Failed to handle event: event=%s", event.name)
             self._waiting.popleft()
-            if self._waiting:
-                yield
 
     def _accept(self, received: ReceivedEvent) -> None:
         event = received.event

@@ -218,7 +218,7 @@ def _decode_escaped(data: bytes | memoryview, type_: type[T]) -> T:
 
 
 def _shape(tree: object, type_: Any) -> object:
-    """Converts `tree`, whose texts are bytes, to the type in a struct's annotation."""
+    """Converts `tree`, whose strings are bytes, to the type in a struct's annotation."""
     if type_ is str and type(tree) is bytes:
         return tree.decode("utf-8", "surrogateescape")
     origin, arguments = _parts(type_)

@@ -35,7 +35,7 @@ _KINDS = frozenset({
 
 
 class Size(NamedTuple):
-    """The items of all lists and maps in a value, and the characters of all its texts."""
+    """The items of all lists and maps in a value, and the characters of all its strings."""
 
     values: int
     chars: int
@@ -56,12 +56,12 @@ def _first_long_name(
 
 
 def long_check_id(check_id: str) -> str | None:
-    """Returns an error text if the ID is too long. It often contains the ID of the check's service."""
+    """Returns an error message if the ID is too long. It often contains the ID of the check's service."""
     return too_long("CheckID", len(check_id), 2 * NAME_CHARS_MAX)
 
 
 def too_long(what: str, chars: int, chars_max: int) -> str | None:
-    """Returns an error text if `what` has too many characters."""
+    """Returns an error message if `what` has too many characters."""
     if chars <= chars_max:
         return None
     return f"{what}: {chars} characters are too many, at most {chars_max} are allowed"

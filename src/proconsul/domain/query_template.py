@@ -1,6 +1,6 @@
 """The templates of prepared queries (`agent/consul/prepared_query/template.go`).
 
-The texts in a template's service are filled in from the requested name: `${name.full}`, `${name.prefix}`,
+The strings in a template's service are filled in from the requested name: `${name.full}`, `${name.prefix}`,
 `${name.suffix}`, `${agent.segment}` and `${match(N)}`, which is the N-th group of the template's regular
 expression. This is the useful part of HashiCorp's interpolation language (HIL). Arithmetic, comparisons and
 conditions are refused with `UnsupportedTemplate` and not with `TemplateError`, because Consul's servers
@@ -22,7 +22,7 @@ from proconsul.domain.regexp import SEARCH_COST_MAX, RegexpError, compile_regexp
 NAME_CHARS_MAX = 1024
 """Everybody may ask for any name, and the expression checks each of its characters."""
 INTERPOLATIONS_MAX = 1024
-"""The limit of `$` in all texts of a template. Each may be replaced by the whole name."""
+"""The limit of `$` in all strings of a template. Each may be replaced by the whole name."""
 _INTERPOLATION_CHARS_MAX = 1024
 _VARIABLES = ("name.full", "name.prefix", "name.suffix", "agent.segment")
 _INTERPOLATION = re.compile(
@@ -56,7 +56,7 @@ def compile_template(query: PreparedQuery) -> CompiledTemplate:
     template = query.template
     if template.type != NAME_PREFIX_MATCH:
         raise TemplateError(f"Bad Template.Type '{template.type}'")
-    texts = _parsed(query.service)
+    strings = _parsed(query.service)
     if re.search("[\udc80-\udcff]", template.regexp):
         raise TemplateError("Bad Regexp: error parsing regexp: invalid UTF-8")
     try:
@@ -65,7 +65,7 @@ def compile_template(query: PreparedQuery) -> CompiledTemplate:
     except RegexpError as error:
         kind = UnsupportedTemplate if error.may_be_valid else TemplateError
         raise kind(f"Bad Regexp: {error}") from error
-    return CompiledTemplate(query, texts)
+    return CompiledTemplate(query, strings)
 
 
 def _parsed(service: ServiceQuery) -> dict[str, list[_Part]]:
@@ -77,23 +77,23 @@ def _parsed(service: ServiceQuery) -> dict[str, list[_Part]]:
         return text
 
     _rewritten(service, note)
-    texts, interpolations = dict[str, list[_Part]](), 0
+    strings, interpolations = dict[str, list[_Part]](), 0
     for path, text in found:
         interpolations += text.count("$")
         if interpolations > INTERPOLATIONS_MAX:
             raise UnsupportedTemplate(
                 f"Service{path}: a template may have {INTERPOLATIONS_MAX} interpolations at most"
             )
-        if text not in texts:
-            texts[text] = list(_parts(path, text))
-    return texts
+        if text not in strings:
+            strings[text] = list(_parts(path, text))
+    return strings
 
 
 class CompiledTemplate:
     """A template that can be rendered. `compile_template` makes it."""
 
-    def __init__(self, query: PreparedQuery, texts: dict[str, list[_Part]]) -> None:
-        self._query, self._texts = query, texts
+    def __init__(self, query: PreparedQuery, strings: dict[str, list[_Part]]) -> None:
+        self._query, self._texts = query, strings
 
     def render(self, name: str, segment: str = "") -> PreparedQuery:
         """Returns the query for `name`.
@@ -195,20 +195,20 @@ def _refused(path: str, text: str, at: int) -> DomainError:
 
 
 def _rewritten(service: ServiceQuery, change: Callable[[str, str], str]) -> ServiceQuery:
-    """Returns the service after applying `change(path, text)` to all its texts that have a `$`."""
+    """Returns the service after applying `change(path, text)` to all its strings that have a `$`."""
 
     def single(path: str, text: str) -> str:
         return change(path, text) if "$" in text else text
 
-    def items(path: str, texts: list[str] | None) -> list[str] | None:
-        return texts and [
-            change(f"{path}[{n}]", text) if "$" in text else text for n, text in enumerate(texts)
+    def items(path: str, strings: list[str] | None) -> list[str] | None:
+        return strings and [
+            change(f"{path}[{n}]", text) if "$" in text else text for n, text in enumerate(strings)
         ]
 
-    def pairs(path: str, texts: dict[str, str] | None) -> dict[str, str] | None:
-        return texts and {
+    def pairs(path: str, strings: dict[str, str] | None) -> dict[str, str] | None:
+        return strings and {
             key: change(f"{path}[{key}]", text) if "$" in text else text
-            for key, text in texts.items()
+            for key, text in strings.items()
         }
 
     failover = service.failover

@@ -11,8 +11,8 @@ from typing import Generic, TypeVar
 from proconsul.domain.decoding import BATCH_BYTES
 from proconsul.net.buffer import StreamError
 from proconsul.net.stream import PushStream
+from proconsul.rpc.admission import charge_response
 from proconsul.rpc.errors import TransportError
-from proconsul.rpc.expansion import charge_response
 from proconsul.rpc.yamux.session import YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream, write_message
 from proconsul.runtime.time_limit import TimeLimit

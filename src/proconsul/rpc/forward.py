@@ -25,11 +25,11 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.authorizers import EVERYTHING, NOBODY
 from proconsul.domain.base import encode
 from proconsul.rpc import methods
+from proconsul.rpc.admission import Admission, decode_response
 from proconsul.rpc.cross_dc import CrossDatacenter, Peers, deadline_of
 from proconsul.rpc.dependencies import Dependencies, current
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.encoding import CACHE_S, encode_response
-from proconsul.rpc.expansion import Admission, decode_response
 from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.read_batching import ReadBatcher

@@ -85,7 +85,7 @@ class SharedLimits:
         self.unsent.set_shared(stream, body, size)
         for slowest in self.unsent.evict_slowest():
             log.error(
-                "closing the slowest RPC stream, because over %d bytes of answers are not read: from=%s",
+                "closing the slowest RPC stream, because over %d bytes of responses are not read: from=%s",
                 UNSENT_BYTES_MAX, host_port(slowest.peer.address),
             )  # fmt: skip
             slowest.abort()
@@ -96,7 +96,7 @@ rate_log = logging.getLogger("proconsul.rpc.rate_limit")
 DISABLED, PERMISSIVE, ENFORCING = "disabled", "permissive", "enforcing"
 
 BURST_S = 10
-"""Requests that were not made during this time may be made at once later."""
+"""Requests that were not made during this time may be made in a burst later."""
 _EXEMPT = ("Operator.", "Status.")
 """Operators must be able to repair an overloaded cluster, and servers ask each other for their status."""
 

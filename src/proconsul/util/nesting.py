@@ -8,7 +8,7 @@ MAP_VALUES_MIN = 16
 """A map counts as at least this many values, because an empty one may become a struct with all its fields."""
 VALUES_MAX = 1 << 19
 """The limit for the values of one request. It bounds the amplification from bytes to objects."""
-VALUE_BYTES = 100
+VALUE_BYTES = 160
 """About how much memory a decoded value needs, without its characters."""
 _CONTAINERS = (dict, list)
 

@@ -108,9 +108,9 @@ class _Parser:
     def _item(self) -> Item:
         keys, token = self._keys()
         if token.kind is TokenKind.ASSIGN:
-            return Item(keys, (self._value()))
+            return Item(keys, self._value())
         if token.kind is TokenKind.LBRACE:
-            return Item(keys, (self._object(token)))
+            return Item(keys, self._object(token))
         names = " ".join(key.text for key in keys)
         raise self._fail(
             token, f"key '{names}' expected start of object ('{{') or assignment ('=')"

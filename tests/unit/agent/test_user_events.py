@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from typing import NamedTuple
 
 import pytest
@@ -20,6 +21,7 @@ from proconsul.agent.events import (
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.errors import DomainError
 from proconsul.gossip.core.serf import UserEvent as GossipEvent
+from proconsul.runtime.scheduler import running_scheduler
 from proconsul.testing.waiting import until
 from proconsul.util.errors import WireError
 
@@ -83,10 +85,10 @@ def test_filters_choose_agents(filters: dict[str, str], meant: bool) -> None:
 
 def test_filters_are_applied_in_steps_and_events_keep_their_order() -> None:
     async def test() -> None:
+        running_scheduler().clock = itertools.count().__next__  # each step uses up its slice
         events = UserEvents("n1", list, None)
         for ltime in range(20):
             events.receive(said(event(node_filter="" if ltime % 2 else "(.?){120}$"), ltime))
-        assert not events.recent()
         await until(lambda: len(events.recent()) == 20)
         assert [heard.ltime for heard in events.recent()] == list(range(20))
         for _ in range(2 * WAITING_MAX):

@@ -29,7 +29,7 @@ NUMBERS = [
     ("96 MiB of unfinished messages", "rpc.listener:BUDGET.unfinished", 96 * MIB),
     ("requests of more than 96 MiB", "rpc.listener:BUDGET.busy", 96 * MIB),
     ("Beyond 1 GiB", "runtime.budget:REQUESTS_BYTES_MAX", 1024 * MIB),
-    ("hold more than 128 MiB", "rpc.expansion:WAITING_BYTES_MAX", 128 * MIB),
+    ("hold more than 128 MiB", "rpc.admission:WAITING_BYTES_MAX", 128 * MIB),
     ("A request by RPC has at most 1 MiB", "rpc.table:REQUEST_BYTES_MAX", MIB),
     (
         "one with many rows 8 MiB",

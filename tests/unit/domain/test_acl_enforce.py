@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from proconsul.domain.acl.authorizers import authorizer
-from proconsul.domain.acl.enforce import ACLAuthorizationRequest, answers
+from proconsul.domain.acl.enforce import ACLAuthorizationRequest, authorize_all
 from proconsul.domain.acl.identities import node_policy, service_policy, valid_in
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.types import MANAGEMENT_RULES, ACLNodeIdentity, ACLServiceIdentity
@@ -24,7 +24,7 @@ ALL = [
 def _allowed(rules: str, *asked: tuple[str, str, str]) -> list[bool]:
     may = authorizer([parse_rules(rules)], default_allow=False)
     requests = [ACLAuthorizationRequest(*one) for one in asked]
-    return [answer.allow for answer in answers(may, requests)]
+    return [answer.allow for answer in authorize_all(may, requests)]
 
 
 def test_the_management_policy_grants_everything_and_none_nothing() -> None:

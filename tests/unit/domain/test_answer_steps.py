@@ -46,11 +46,6 @@ def encode_free(entry: kv.DirEntry) -> dict[str, object]:
     return {"Key": "a", "ModifyIndex": entry.modify_index}
 
 
-def test_a_long_answer_takes_many_steps() -> None:
-    data = encode(kv.IndexedKeyList(keys=["k" * 50] * 20_000))
-    assert sum(1 for _ in decode_large(data, kv.IndexedKeyList)) > 20
-
-
 @pytest.mark.parametrize("cut", [1, 1000, 70_000])
 def test_a_truncated_answer_is_refused(cut: int) -> None:
     data = encode(kv.IndexedKeyList(keys=["k" * 50] * 3000))

@@ -158,7 +158,7 @@ def test_splits_that_multiply_without_end_are_refused() -> None:
         compiled(*entries, service="s0")
 
 
-def test_large_chains_are_compiled_in_steps_and_larger_ones_refused() -> None:
+def test_large_chains_are_compiled_and_larger_ones_refused() -> None:
     """Who may write some services can have them lead to a million others; anybody may ask for the chain."""
 
     def entries(services: int) -> list[dict[str, Any]]:
@@ -172,9 +172,9 @@ def test_large_chains_are_compiled_in_steps_and_larger_ones_refused() -> None:
             ),
         ]
 
-    assert compile_chain(*chain_inputs(*entries(2))).nodes
-    with pytest.raises(ChainError, match='"main" has more than 4096 nodes'):
-        compiled(*entries(5))
+    assert compile_chain(*chain_inputs(*entries(5))).nodes
+    with pytest.raises(ChainError, match='"main" is too large'):
+        compiled(*entries(40))
 
 
 def test_a_long_row_of_splitters_is_refused_for_its_parts() -> None:

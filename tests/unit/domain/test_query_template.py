@@ -16,7 +16,6 @@ from proconsul.domain.query_template import (
     UnsupportedTemplate,
     compile_template,
 )
-from proconsul.util.steps import run_to_completion
 
 
 def template(service: ServiceQuery, *, name: str = "geo-", **options: object) -> CompiledTemplate:
@@ -25,7 +24,7 @@ def template(service: ServiceQuery, *, name: str = "geo-", **options: object) ->
 
 
 def rendered(compiled: CompiledTemplate, name: str, segment: str = "") -> PreparedQuery:
-    return run_to_completion(compiled.render(name, segment))
+    return compiled.render(name, segment)
 
 
 def test_every_text_of_the_service_is_filled_in() -> None:
@@ -89,7 +88,7 @@ def test_expressions_and_types() -> None:
     with pytest.raises(TemplateError, match="Bad Regexp: error parsing regexp: missing closing"):
         template(ServiceQuery(), regexp="(")
     with pytest.raises(UnsupportedTemplate, match="Bad Regexp"):
-        template(ServiceQuery(), regexp=r"\p{Greek}")
+        template(ServiceQuery(), regexp=r"\pL{100}")
     with pytest.raises(TemplateError, match=r"Bad Template.Type 'other'"):
         template(ServiceQuery(), type="other")
 
@@ -109,15 +108,3 @@ def test_a_template_cannot_repeat_the_name_without_limit() -> None:
     template(ServiceQuery(tags=["${name.full}" * 512] * 2))
     with pytest.raises(UnsupportedTemplate, match=r"Tags\[2\].*1024 interpolations at most"):
         template(ServiceQuery(tags=["${name.full}" * 512] * 3))
-
-
-@pytest.mark.parametrize(
-    ("tag", "steps_min", "steps_max"), [("", 0, 0), ("${name.full}", 15, 1000)]
-)
-def test_many_tags_are_parsed_and_filled_in_steps_unless_they_are_plain(
-    tag: str, steps_min: int, steps_max: int
-) -> None:
-    service = ServiceQuery(service="web", tags=[f"{number}{tag}" for number in range(1000)])
-    query = PreparedQuery(template=QueryTemplateOptions("name_prefix_match"), service=service)
-    for steps in (compile_template(query), template(service).render("geo-x")):
-        assert steps_min <= sum(1 for _ in steps) <= steps_max

@@ -108,7 +108,7 @@ def test_agents_without_a_token_each_have_a_share_of_forwarded_queries(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(forward, "FORWARDED_QUERIES_MAX", 64)
-    monkeypatch.setattr("proconsul.rpc.expansion.caller", lambda *_, **__: ANONYMOUS)
+    monkeypatch.setattr("proconsul.rpc.admission.caller", lambda *_, **__: ANONYMOUS)
     server = FakeServer(led_by=server_at("s1"), outcomes=[encode(ANSWER)])
     server.before_send = lambda _: asyncio.sleep(1)
     forwarder, query = new_forwarder(server), encode(kv.KeyRequest(key="a", min_query_index=7))

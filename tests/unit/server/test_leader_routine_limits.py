@@ -50,7 +50,7 @@ def test_a_rotation_is_refused_until_an_old_root_is_removed() -> None:
     ("settings", "text"),
     [
         ({"SkipValidate": True, "PrivateKeyBits": 100_000}, "at most 8192 are allowed"),
-        ({"Other": [1] * 2000}, "more than 1024 values"),
+        ({"Other": [1] * 200_000}, "characters are too many"),
         ({"İ" * 200_000: 1}, "characters are too many"),
     ],
 )

@@ -31,7 +31,7 @@ UNPRIVILEGED_BYTES_MAX, UNPRIVILEGED_VALUES_MAX = 64 * 1024, 16_384
 def _intentions(rules: Iterable[Rule]) -> Iterable[Rule]:
     """Derives the rules for intentions.
 
-    Whoever has access to a service may read them, but not change them.
+    A token with access to a service may read them, but not change them.
     """
     for rule in rules:
         policy = rule.intentions or (READ if rule.policy in {READ, WRITE} else DENY)
@@ -39,7 +39,7 @@ def _intentions(rules: Iterable[Rule]) -> Iterable[Rule]:
 
 
 class PolicyAuthorizer:
-    """Answers for a token with these rules. `default_allow` decides if no rule applies."""
+    """Decides for a token with these rules. `default_allow` decides if no rule applies."""
 
     __slots__ = (
         "__weakref__",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from proconsul.domain.acl.authorizers import PolicyAuthorizer
-from proconsul.domain.acl.enforce import ACLAuthorizationRequest, answers
+from proconsul.domain.acl.enforce import ACLAuthorizationRequest, authorize_all
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.rules import NAMELESS, PolicyRules, Rule, Syntax, merge_rules
 from proconsul.domain.acl.types import ACLPolicy
@@ -49,7 +49,7 @@ def effective_permissions(
     trial = None
     if tried.resource:
         authorizer = PolicyAuthorizer(merged, default_allow=default_allow)
-        trial = Trial(answers(authorizer, [tried])[0].allow, (_deciding(rules, tried)))
+        trial = Trial(authorize_all(authorizer, [tried])[0].allow, _deciding(rules, tried))
     return rules, trial
 
 

@@ -20,7 +20,7 @@ class ACLAuthorizationRequest(GoStruct, frozen=True, gc=False):
 
 
 class ACLAuthorizationResponse(GoStruct, frozen=True, gc=False):
-    """The request and its answer."""
+    """The request and its response."""
 
     resource: str = ""
     segment: str = ""
@@ -63,10 +63,10 @@ def _nameless(authorizer: Authorizer) -> dict[str, dict[str, Callable[[], bool]]
     }
 
 
-def answers(
+def authorize_all(
     authorizer: Authorizer, requests: list[ACLAuthorizationRequest]
 ) -> list[ACLAuthorizationResponse]:
-    """Returns an answer to each request. Raises `DomainError` if one is invalid."""
+    """Returns a response to each request. Raises `DomainError` if one is invalid."""
     named, nameless = _named(authorizer), _nameless(authorizer)
     found = []
     for ask in requests:

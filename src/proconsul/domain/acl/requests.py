@@ -336,7 +336,7 @@ class IndexedACLs(QueryMeta, frozen=True, gc=False):
 
 
 class ACLPolicyResolveLegacyRequest(_Read, frozen=True, gc=False):
-    """`acl` is a secret. `e_tag` is that of the answer that the caller already has."""
+    """`acl` is a secret. `e_tag` is that of the response that the caller already has."""
 
     acl: str = ""
     e_tag: str = ""

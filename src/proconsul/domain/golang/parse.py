@@ -23,7 +23,7 @@ _SURROGATE = re.compile("[\ud800-\udfff]")
 
 
 class GoDecodeError(ProconsulError):
-    """The body cannot be decoded. The text is Go's."""
+    """The body cannot be decoded. The message is Go's."""
 
 
 def parse_json(body: bytes) -> Any:

@@ -2,7 +2,7 @@
 
 Consul decodes config entries in this way, from HTTP, files and the command line. Upper and lower case in
 names are equal, and snake_case is accepted. A list with one item, such as a block in HCL, can replace the
-item. Texts are converted to numbers, and numbers to texts. The errors are mapstructure's.
+item. Texts are converted to numbers, and numbers to strings. The errors are mapstructure's.
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ def _struct(path: str, value: Any, type_: type, out: Decoded, depth: int) -> Any
 
 
 def _shown(text: str) -> str:
-    """Shortens a key or a value for an error text."""
+    """Shortens a key or a value for an error message."""
     return text if len(text) <= _SHOWN_CHARS_MAX else f"{text[:_SHOWN_CHARS_MAX]}..."
 
 

@@ -8,7 +8,7 @@ from proconsul.acl.resolver import TokenResolver
 from proconsul.domain.acl.enforce import (
     ACLAuthorizationResponse,
     RemoteACLAuthorizationRequest,
-    answers,
+    authorize_all,
 )
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
@@ -22,7 +22,7 @@ async def _authorize(  # noqa: ASYNC124 - as all handlers
     request: RemoteACLAuthorizationRequest, call: Call
 ) -> list[ACLAuthorizationResponse]:
     """What the caller's token may do here. Other datacenters ask this."""
-    return answers(call.authorizer, request.requests or [])
+    return authorize_all(call.authorizer, request.requests or [])
 
 
 def endpoints(system: AclSystem) -> list[Endpoint]:

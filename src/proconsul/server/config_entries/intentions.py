@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.base import encode
 from proconsul.domain.bounds import excess_in_entry
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
@@ -27,15 +28,18 @@ from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
 
+_INLINE_BYTES_MAX = 8192
+
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
 
 
 async def validate_entry(entry: c.ConfigEntry) -> None:
-    """Raises `InvalidEntryError`. Permissions are checked on a thread, because their patterns are
-    compiled."""
+    """Raises `InvalidEntryError`. Large entries, and permissions with their patterns, use a thread."""
     sources = entry.sources if isinstance(entry, c.ServiceIntentionsConfigEntry) else None
-    if any(source.permissions for source in sources or ()):
+    if len(encode(entry)) > _INLINE_BYTES_MAX or any(
+        source.permissions for source in sources or ()
+    ):
         await compute(entry.validate)
     else:
         entry.validate()

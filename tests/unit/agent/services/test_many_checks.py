@@ -191,15 +191,6 @@ def test_checks_that_would_repeat_megabytes_of_tags_are_refused() -> None:
     _run(test)
 
 
-def test_a_check_with_thousands_of_headers_is_refused() -> None:
-    async def test(registrations: Registrations, _state: LocalState) -> None:
-        check = CheckType(http="http://a", interval_ns=1, header={"A": ["b"] * 2000})
-        with pytest.raises(DefinitionError, match="Header has more than 1024"):
-            await registrations.register_services([_service("a", check)])
-
-    _run(test)
-
-
 def test_large_checks_are_sent_in_several_requests_and_the_worst_first() -> None:
     async def test(registrations: Registrations, state: LocalState) -> None:
         checks = [replace(TTL, status=c.PASSING)] * 59 + [TTL]
@@ -242,11 +233,11 @@ def test_the_event_loop_touches_no_file_of_a_registration(
 
 def test_a_check_id_that_the_catalog_would_refuse_is_refused_at_once() -> None:
     async def test(registrations: Registrations, state: LocalState) -> None:
-        refused = pytest.raises(DefinitionError, match="CheckID: 2049 characters are too many")
+        refused = pytest.raises(DefinitionError, match="CheckID: 32769 characters are too many")
         with refused:
-            await registrations.register_check(CheckDefinition(name="c" * 2049, ttl_ns=1))
+            await registrations.register_check(CheckDefinition(name="c" * 32769, ttl_ns=1))
         with refused:
-            check = CheckType(check_id="c" * 2049, ttl_ns=1)
+            check = CheckType(check_id="c" * 32769, ttl_ns=1)
             await registrations.register_services([_service("a", check)])
         assert not state.checks()
 

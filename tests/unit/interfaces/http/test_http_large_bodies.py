@@ -127,7 +127,7 @@ class Guarded(FakeAgent):
 def test_what_bodies_expand_to_is_limited_over_all_connections(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(api_module, "REQUESTS_BYTES_MAX", 24 << 20)
+    monkeypatch.setattr(api_module, "REQUESTS_BYTES_MAX", 32 << 20)
     api, _ = make()
 
     async def statuses(count: int) -> list[int]:

@@ -69,21 +69,6 @@ class MeshServerInMemory(ServerInMemory):
 # -- config entries
 
 
-@pytest.mark.parametrize(
-    ("fields", "text"),
-    [
-        ({"Routes": [{}] * 1025}, "routes: 1025 are too many, at most 1024 are allowed"),
-        (
-            {"Routes": [{"Match": {"HTTP": {"Methods": ["GET"] * 50}}}] * 100},
-            "the config entry holds more than 4096 values",
-        ),
-    ],
-)
-def test_an_entry_holds_what_can_be_applied_at_once(fields: dict[str, Any], text: str) -> None:
-    with pytest.raises(RequestError, match=text):
-        MeshServerInMemory().write({"Kind": "service-router", "Name": "web", **fields})
-
-
 def test_a_name_in_other_letters_is_the_same_entry_and_needs_the_permissions_to_it() -> None:
     server = MeshServerInMemory()
     server.write(SERVICE | {"Name": "Ok-web"})

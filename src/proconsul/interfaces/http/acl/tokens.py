@@ -13,7 +13,7 @@ from proconsul.domain.acl.enforce import (
     ACLAuthorizationRequest,
     ACLAuthorizationResponse,
     RemoteACLAuthorizationRequest,
-    answers,
+    authorize_all,
 )
 from proconsul.domain.errors import DomainError
 from proconsul.domain.golang.parse import GoDecodeError, parse_json
@@ -176,7 +176,7 @@ async def authorize(api: HttpApi, req: ApiRequest) -> Response:
     elif requests:
         authorizer = await api.agent.access.authorizer(api.token(req))
         try:
-            found = answers(authorizer, requests)
+            found = authorize_all(authorizer, requests)
         except DomainError as error:
             raise refused(str(error)) from None
     return api.json(req, [_view(result) for result in found or ()])

@@ -1,4 +1,4 @@
-"""Identifies the callers of RPC, decodes requests and answers, and counts the memory that these expand to.
+"""Identifies the callers of RPC, decodes requests and responses, and counts the memory that these expand to.
 
 A megabyte of msgpack can become sixteen megabytes of objects, and a blocking query keeps them for minutes.
 Small messages are not counted. They need less memory than their streams, which are limited.

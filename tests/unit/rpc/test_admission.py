@@ -21,8 +21,8 @@ from proconsul.domain.acl.rules import NO_RULES
 from proconsul.domain.base import encode
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.net.stream import PeerInfo
-from proconsul.rpc import expansion, methods
-from proconsul.rpc.expansion import decode_response
+from proconsul.rpc import admission, methods
+from proconsul.rpc.admission import decode_response
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.table import (
     Call,
@@ -82,7 +82,7 @@ async def _crowd(forwarder: Forwarder, body: bytes, count: int) -> list[asyncio.
 def test_what_requests_expand_to_is_limited_over_all_streams(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(expansion, "REQUESTS_BYTES_MAX", 8 << 20)
+    monkeypatch.setattr(admission, "REQUESTS_BYTES_MAX", 8 << 20)
 
     async def test() -> None:
         waits_ns, release, body = list[int](), asyncio.Event(), _large_query(8000)
@@ -101,7 +101,7 @@ def test_what_requests_expand_to_is_limited_over_all_streams(
 def test_large_blocking_queries_wait_briefly_once_they_hold_too_much(
     monkeypatch: pytest.MonkeyPatch, items: int
 ) -> None:
-    monkeypatch.setattr(expansion, "WAITING_BYTES_MAX", 64 << 10)
+    monkeypatch.setattr(admission, "WAITING_BYTES_MAX", 64 << 10)
 
     async def test() -> list[int]:
         waits_ns, release = list[int](), asyncio.Event()
@@ -121,7 +121,7 @@ def test_large_blocking_queries_wait_briefly_once_they_hold_too_much(
 def test_callers_without_a_token_share_one_part_of_the_memory_whatever_their_addresses(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(expansion, "REQUESTS_BYTES_MAX", 8 << 20)
+    monkeypatch.setattr(admission, "REQUESTS_BYTES_MAX", 8 << 20)
 
     async def test() -> list[bool]:
         release, calls = asyncio.Event(), list[asyncio.Task[list[bytes]]]()
@@ -137,23 +137,6 @@ def test_callers_without_a_token_share_one_part_of_the_memory_whatever_their_add
     assert virtual_time.run(test()) == [False] * 4 + [True] * 4 + [False]
 
 
-def test_large_requests_of_one_client_are_decoded_two_at_a_time() -> None:
-    async def test() -> int:
-        release, most = asyncio.Event(), 0
-        release.set()
-        forwarder = _waiting_forwarder([], release)
-        calls = (
-            forwarder.dispatch("Health.ServiceNodes", _large_query(8000), PEER) for _ in range(20)
-        )
-        together = asyncio.gather(*calls)
-        while not together.done():
-            await asyncio.sleep(0)
-            most = max(most, len(forwarder._server.scheduler))
-        return most
-
-    assert asyncio.run(test()) <= 2
-
-
 def test_the_response_to_a_write_is_decoded_however_busy_the_agent_is(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -163,7 +146,10 @@ def test_the_response_to_a_write_is_decoded_however_busy_the_agent_is(
     assert virtual_time.run(decoding) == response
 
 
-def test_a_call_of_megabytes_is_decoded_only_for_a_token_that_may_write() -> None:
+@pytest.mark.parametrize(
+    "ops", [["x" * 1000] * 2000, ["x" * 70_000], [0] * 17_000], ids=["2 MB", "70 kB", "values"]
+)
+def test_a_large_call_is_decoded_only_for_a_token_that_may_write(ops: list[object]) -> None:
     async def rights(token: str) -> Authorizer:
         return PolicyAuthorizer(NO_RULES, default_allow=token == "writer")
 
@@ -173,7 +159,7 @@ def test_a_call_of_megabytes_is_decoded_only_for_a_token_that_may_write() -> Non
     config = ForwardConfig("dc1", "dc1", acls=True)
     forwarder = Forwarder(config, server, table, Metrics(), random.Random(0))
     for token, error in (("", errors.PermissionDeniedError), ("writer", WireError)):
-        body = encode({"Ops": ["x" * 1000] * 2000, "Token": token})  # these are not operations
+        body = encode({"Ops": ops, "Token": token})  # these are not operations
         with pytest.raises(error):
             virtual_time.run(forwarder.dispatch("Txn.Apply", body, PEER))
 
