@@ -180,7 +180,11 @@ Usage: proconsul lock [options] prefix child...
         string_flag("name", "Name of the session. Default: a name with the child's command."),
         bool_flag("pass-stdin", "Pass standard input to the child."),
         bool_flag("shell", "Run the child in a shell: the one in SHELL, or /bin/sh.", True),
-        duration_flag("timeout", "How long to wait for the lock. 0 means without limit.", 0.0),
+        duration_flag(
+            "timeout",
+            "How long to wait for the lock. 0 means without limit.",
+            0.0,
+        ),
         Flag(
             "try", "Deprecated, use -timeout.", parse_duration, 0.0, value_name="duration",
             dest="timeout",

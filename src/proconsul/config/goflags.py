@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 
 from proconsul.util.errors import ConfigError
-from proconsul.util.goduration import parse_duration
 
 _TRUE = frozenset({"1", "t", "T", "true", "TRUE", "True"})
 _FALSE = frozenset({"0", "f", "F", "false", "FALSE", "False"})
@@ -88,6 +87,8 @@ def int_flag(name: str, usage: str, default: int = 0) -> Flag:
 
 def duration_flag(name: str, usage: str, default_s: float) -> Flag:
     """Creates a flag for a Go duration. Its value is in seconds."""
+    from proconsul.util.goduration import parse_duration  # most commands have no durations
+
     return Flag(name, usage, parse_duration, default_s, value_name="duration")
 
 

@@ -7,7 +7,6 @@ import logging
 
 from proconsul.domain import operator as op
 from proconsul.domain import options as o
-from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.autopilot import OperatorHealthReply
 from proconsul.domain.messages import MessageType
 from proconsul.raft.node import RaftNode
@@ -44,11 +43,11 @@ class OperatorEndpoints:
     async def raft_configuration(
         self, _request: o.DCSpecificRequest, call: Call
     ) -> op.RaftConfigurationResponse:
-        _require_read(call.authorizer)
+        require(call.authorizer.operator_read())
         return self._views.peers()
 
     async def remove_by_address(self, request: op.RaftRemovePeerRequest, call: Call) -> Empty:
-        _require_write(call.authorizer)
+        require(call.authorizer.operator_write())
         for peer in self._views.peers().servers or ():
             if peer.address == request.address:
                 return await self._remove(peer)
@@ -57,7 +56,7 @@ class OperatorEndpoints:
         )
 
     async def remove_by_id(self, request: op.RaftRemovePeerRequest, call: Call) -> Empty:
-        _require_write(call.authorizer)
+        require(call.authorizer.operator_write())
         for peer in self._views.peers().servers or ():
             if peer.id == request.id:
                 return await self._remove(peer)
@@ -82,13 +81,13 @@ class OperatorEndpoints:
     async def transfer_leader(
         self, request: op.TransferLeaderRequest, call: Call
     ) -> op.TransferLeaderResponse:
-        _require_write(call.authorizer)
+        require(call.authorizer.operator_write())
         deadline = asyncio.get_running_loop().time() + TRANSFER_S
         await self._raft.leadership_transfer(deadline, request.id or None)
         return op.TransferLeaderResponse(success=True)
 
     async def autopilot(self, _request: o.DCSpecificRequest, call: Call) -> op.AutopilotConfig:
-        _require_read(call.authorizer)
+        require(call.authorizer.operator_read())
         config = self._context.store.autopilot().value
         if config is None:
             raise RequestError("autopilot config not initialized yet")
@@ -104,16 +103,16 @@ class OperatorEndpoints:
             await self._context.apply(MessageType.AUTOPILOT, request)
 
     async def set_autopilot(self, request: op.AutopilotSetConfigRequest, call: Call) -> bool:
-        _require_write(call.authorizer)
+        require(call.authorizer.operator_write())
         result = await self._context.apply(MessageType.AUTOPILOT, request)
         return result if isinstance(result, bool) else False
 
     async def health(self, _request: o.DCSpecificRequest, call: Call) -> OperatorHealthReply:
-        _require_read(call.authorizer)
+        require(call.authorizer.operator_read())
         return self._autopilot.health
 
     async def usage(self, request: o.DCSpecificRequest, call: Call) -> op.Usage:
-        _require_read(call.authorizer)
+        require(call.authorizer.operator_read())
         store = self._context.store
         return await read(
             self._context,
@@ -122,14 +121,6 @@ class OperatorEndpoints:
             lambda _: {"usage": {self._context.datacenter: usage(store.tables)}},
             op.Usage,
         )
-
-
-def _require_read(authorizer: Authorizer) -> None:
-    require(authorizer.operator_read())
-
-
-def _require_write(authorizer: Authorizer) -> None:
-    require(authorizer.operator_write())
 
 
 def operator(

@@ -46,10 +46,10 @@ class Sessions:
                 existing = self._context.store.sessions.get(session.id).value
                 if existing is None:
                     return ""
-                _require_write(call.authorizer, existing.node)
+                require(call.authorizer.session_write(existing.node))
                 session = existing
             case s.SESSION_CREATE:
-                _require_write(call.authorizer, session.node)
+                require(call.authorizer.session_write(session.node))
                 request = replace(request, session=self._completed(session))
             case _:
                 raise RequestError(f"Invalid session operation {go_quote(request.op)}")
@@ -124,7 +124,7 @@ class Sessions:
         head = meta(self._context, found.index)
         if found.value is None:
             return s.IndexedSessions(**head)
-        _require_write(call.authorizer, found.value.node)
+        require(call.authorizer.session_write(found.value.node))
         self._timers.reset(found.value)
         return s.IndexedSessions(sessions=[found.value], **head)
 
@@ -142,10 +142,6 @@ def _check_id(session_id: str) -> str:
     if problem := s.id_problem(session_id):
         raise RequestError(problem)
     return session_id
-
-
-def _require_write(authorizer: Authorizer, node: str) -> None:
-    require(authorizer.session_write(node))
 
 
 def _allowed(rows: list[s.Session], authorizer: Authorizer) -> dict[str, Any]:
