@@ -176,15 +176,15 @@ Usage: proconsul lock [options] prefix child...
     flags=(
         bool_flag("child-exit-code", "End with status 2 if the child fails."),
         int_flag("n", "How many may hold the lock at the same time.", 1),
-        int_flag("monitor-retry", "How often a failed check of the lock is repeated, once a second, before it counts as lost.", RETRIES),
+        int_flag(
+            "monitor-retry",
+            "How often a failed check of the lock is repeated, once a second, before it counts as lost.",
+            RETRIES,
+        ),
         string_flag("name", "Name of the session. Default: a name with the child's command."),
         bool_flag("pass-stdin", "Pass standard input to the child."),
         bool_flag("shell", "Run the child in a shell: the one in SHELL, or /bin/sh.", True),
-        duration_flag(
-            "timeout",
-            "How long to wait for the lock. 0 means without limit.",
-            0.0,
-        ),
+        duration_flag("timeout", "How long to wait for the lock. 0 means without limit.", 0.0),
         Flag(
             "try", "Deprecated, use -timeout.", parse_duration, 0.0, value_name="duration",
             dest="timeout",
