@@ -9,8 +9,8 @@ import uuid
 from agent_support import AgentProcess, until
 from dnslib import DNSRecord
 from rpc_api import RULES, Api
+from rpc_drive_acl import acl, acl_refusals
 from rpc_drive_mesh import config_entries, connect, intentions
-from rpc_drive_rights import acl, acl_refusals
 
 
 def drive(client: AgentProcess, primary: AgentProcess, secondary: AgentProcess) -> None:

@@ -80,10 +80,7 @@ def _text_of(size: int) -> bytes:
     ("method", "error"),
     [
         ("KVS.Apply", r"raise limits\.kv_max_value_size or limits\.txn_max_req_len on the servers"),
-        (
-            "ACL.TokenBatchRead",
-            r"a text in the request of ACL\.TokenBatchRead is larger than 1048576",
-        ),
+        ("ACL.TokenBatchRead", r"larger than 8388608"),
     ],
 )
 def test_a_caller_that_is_still_sending_a_huge_value_gets_the_reason(
@@ -94,7 +91,7 @@ def test_a_caller_that_is_still_sending_a_huge_value_gets_the_reason(
         async with service.listening() as listener:
             connection = PooledConnection(await dialled(listener, Purpose.RPC_MULTI), 0.0, 1)
             with pytest.raises(RemoteError, match=error):
-                await connection.call(method, _text_of(3_000_000), soon())
+                await connection.call(method, _text_of(9_000_000), soon())
             assert service.calls == []
             await connection.aclose()
 

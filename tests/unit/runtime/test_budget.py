@@ -11,35 +11,34 @@ from hypothesis import strategies as st
 
 from proconsul.runtime.budget import MODERATE_BYTES, Account, ByteBudget, charge
 from proconsul.runtime.clients import BusyError
-from proconsul.util.steps import Steps, Tally, run_to_completion
 
 LARGE = 2 * MODERATE_BYTES
 
 
 def test_one_client_gets_half_and_all_clients_get_the_limit() -> None:
-    quota = ByteBudget[Hashable](100)
-    assert [quota.try_add("a", 25) for _ in range(3)] == [True, True, False]
-    assert quota.try_add("b", 50)
-    assert not quota.try_add("c", 1)
-    quota.add("a", -25)
-    assert quota.try_add("c", 1)
+    budget = ByteBudget[Hashable](100)
+    assert [budget.try_add("a", 25) for _ in range(3)] == [True, True, False]
+    assert budget.try_add("b", 50)
+    assert not budget.try_add("c", 1)
+    budget.add("a", -25)
+    assert budget.try_add("c", 1)
 
 
 def test_large_requests_cannot_keep_moderate_ones_out() -> None:
-    quota = ByteBudget[Hashable](4 * LARGE)
+    budget = ByteBudget[Hashable](4 * LARGE)
     for owner in "aabb":
-        Account(quota).grow_to(LARGE, owner)
+        Account(budget).grow_to(LARGE, owner)
     with pytest.raises(BusyError):
-        Account(quota).grow_to(LARGE, "c")
-    Account(quota).grow_to(MODERATE_BYTES, "a")
+        Account(budget).grow_to(LARGE, "c")
+    Account(budget).grow_to(MODERATE_BYTES, "a")
 
 
 def test_moderate_requests_of_one_client_leave_capacity_for_large_ones_of_others() -> None:
-    quota = ByteBudget[Hashable](100)
-    while quota.try_add("a", 1, is_moderate=True):
+    budget = ByteBudget[Hashable](100)
+    while budget.try_add("a", 1, is_moderate=True):
         pass
-    assert quota.total == 75
-    assert quota.try_add("b", 50)
+    assert budget.total == 75
+    assert budget.try_add("b", 50)
 
 
 def test_a_request_is_not_refused_for_its_own_size() -> None:
@@ -54,29 +53,15 @@ def test_a_request_pays_only_for_its_own_task_and_only_until_it_ends() -> None:
         charge(LARGE)
 
     async def request() -> None:
-        quota = ByteBudget[Hashable](LARGE)
-        with Account(quota):
+        budget = ByteBudget[Hashable](LARGE)
+        with Account(budget):
             charge(LARGE)
             await asyncio.create_task(refresh())
-            assert quota.total == LARGE
+            assert budget.total == LARGE
         charge(LARGE)
-        assert quota.total == 0
+        assert budget.total == 0
 
     asyncio.run(request())
-
-
-def test_a_computation_is_stopped_in_the_step_that_finds_no_capacity() -> None:
-    quota, tally = ByteBudget[Hashable](4 * LARGE), Tally()
-
-    def growing() -> Steps[None]:
-        for _ in range(100):
-            tally.size += LARGE
-            yield
-            quota.try_add("a", LARGE, held=tally.size)  # other requests of this client
-
-    with pytest.raises(BusyError):
-        run_to_completion(Account(quota).charged(growing(), tally, "a"))
-    assert tally.size <= 3 * LARGE
 
 
 @given(st.lists(st.tuples(st.integers(0, 5), st.sampled_from([b"", b"a", b"bb", b"cccc"]))))

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
+from scheduling import one_step_at_a_time, use_clock
 from server_support import client, gossip, identity, running, server_config, statuses
 
 from proconsul.cluster import pools
@@ -399,7 +400,7 @@ def test_members_are_not_looked_through_for_each_of_them(monkeypatch: pytest.Mon
                 for status in (MemberStatus.ALIVE, MemberStatus.FAILED, MemberStatus.LEFT)
                 for number in range(50)
             ]
-            asked = turns = 0
+            asked = iterations = 0
 
             def members() -> list[Member]:
                 nonlocal asked
@@ -411,15 +412,17 @@ def test_members_are_not_looked_through_for_each_of_them(monkeypatch: pytest.Mon
             assert asked < 5
 
             async def others_are_served() -> None:
-                nonlocal turns
+                nonlocal iterations
                 while True:
                     await asyncio.sleep(0)
-                    turns += 1
+                    iterations += 1
 
+            one_step_at_a_time()
             serving = asyncio.ensure_future(others_are_served())
             await server.leadership.leader_routines.members._compare_all(reap=False)
             serving.cancel()
-            assert turns
+            use_clock(float)
+            assert iterations
             registered = [m for m in others if server.store.catalog.node(m.name).value]
             assert {member.status for member in registered} == {MemberStatus.ALIVE}
 

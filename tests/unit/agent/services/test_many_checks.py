@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from busiest_turn import Lines
+from line_counts import Lines
 from msgspec.structs import replace
 from services_support import NODE, FakeCatalog, FakeClock, tokens
 
@@ -161,7 +161,7 @@ def test_a_change_concerns_only_the_aliases_of_its_service() -> None:
         await asyncio.sleep(1)
         registrations.heartbeat("service:s7", c.PASSING, "")
         lines = Lines("testing/virtual_time.py")
-        await lines.busiest_turn(_iterations(50))
+        await lines.busiest_iteration(_iterations(50))
         assert lines.count < 20_000
 
     _run(test)

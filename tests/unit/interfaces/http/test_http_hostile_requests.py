@@ -10,11 +10,11 @@ from typing import Any
 from unittest.mock import Mock, patch
 
 import pytest
-from busiest_turn import Lines
 from http_asking import ask, get, make, put
 from http_fake_agent import FakeAgent
 from hypothesis import given
 from hypothesis import strategies as st
+from line_counts import Lines
 
 from proconsul.agent.cache_types import CacheType
 from proconsul.domain.errors import PermissionDeniedError
@@ -39,7 +39,7 @@ def lines_of(method: str, target: str, body: Any = None, **headers: str) -> int:
 
     async def run() -> int:
         await ask(api, method, target, text, **headers)
-        return await lines.busiest_turn(ask(api, method, target, text, **headers))
+        return await lines.busiest_iteration(ask(api, method, target, text, **headers))
 
     return asyncio.run(run())
 

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from call_counts import Calls
 from endpoint_support import may
-from turn_calls import Calls
 
 from proconsul.acl.remote_rows import Environment
 from proconsul.acl.resolver import TokenResolver

@@ -32,7 +32,7 @@ class Lines:
         self.count += 1
         return self._trace
 
-    async def busiest_turn(self, work: Awaitable[Any]) -> int:
+    async def busiest_iteration(self, work: Awaitable[Any]) -> int:
         """Returns the most lines that ran in one turn of the loop until `work` was done."""
         most, tracer = 0, sys.gettrace()
         use_clock(self.clock)

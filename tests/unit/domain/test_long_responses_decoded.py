@@ -1,4 +1,4 @@
-"""Long answers of other servers, decoded in steps."""
+"""The decoding of long responses from other servers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A step must stay short even if each row is as large as the limits allow. These tests count steps."""
+"""Queries and permission checks on rows that are as large as the limits allow."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ class Calls:
         elif not self._applying and event in {"call", "c_call"}:
             self.count += 1
 
-    async def most_in_a_turn(self, work: Callable[[], Any]) -> int:
+    async def most_in_an_iteration(self, work: Callable[[], Any]) -> int:
         """Returns the most calls in one turn of the loop while `work` runs, which may be refused."""
         task, most = asyncio.ensure_future(work()), 0
         sys.setprofile(self.note)
