@@ -7,6 +7,7 @@ call is therefore estimated first. Unlike a timeout, an estimate is the same on 
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Iterable
 from functools import lru_cache
@@ -19,6 +20,8 @@ MEMORY_BYTES_MAX = 192 * 1024
 """For one expression. It holds about 16,000 instructions, and 128 expressions are cached."""
 SEARCH_COST_MAX = 1_500_000
 """The limit for `Regexp.cost` where callers need no permission: about 15 ms in the worst case."""
+ENVOY_INSTRUCTIONS_MAX = 400_000
+"""Envoy's RE2 has memory for at least this many instructions."""
 
 _TOO_LARGE = "expression too large"
 _GO_PROBLEMS = {
@@ -37,10 +40,16 @@ _SURROGATE = "[\ud800-\udfff]"
 _REPEAT_COUNT = r"\{(?:[0-9]+,)?([0-9]{1,3}|1000),?\}"
 _NOT_IN_GO = r"""(?sx)
     (\\C) | (\(\?<) | (\(\?P<[0-9A-Za-z_]*+[^\0-\x7f][^>]*>?)
+    | (\{ (?=[0-9,]*[0-9]{10}) (?:0|[1-9][0-9]*) (?:,(?:0|[1-9][0-9]*)?)? \})
     | \\Q.*?(?:\\E|\Z) | \\. | \[\^?\]?(?:\[:\^?\w+:\]|\\.|[^\]])*+  # skips quotes, escapes and classes
 """
 """Its groups match what RE2 accepts but Consul refuses. All servers must agree about a query's template."""
-_NOT_IN_GO_PROBLEMS = ("invalid escape sequence", "invalid perl operator", "invalid named capture")
+_NOT_IN_GO_PROBLEMS = (
+    "invalid escape sequence",
+    "invalid perl operator",
+    "invalid named capture",
+    "invalid repeat count",
+)
 
 
 class RegexpError(DomainError):
@@ -49,6 +58,7 @@ class RegexpError(DomainError):
     def __init__(self, problem: str, where: str) -> None:
         problem = _GO_PROBLEMS.get(problem, problem)
         super().__init__(f"error parsing regexp: {problem}: `{where}`")
+        self.problem = problem
         self.may_be_valid = problem == _TOO_LARGE or where.lower().startswith("\\p{")
         """True if other programs may accept it, because of their limits or their version of Unicode."""
 
@@ -72,6 +82,7 @@ class Regexp:
             problem, _, where = error.args[0].decode(errors="replace").partition(": ")
             raise RegexpError(problem, source[:64] if "too large" in problem else where) from None
         instructions: int = self._program.programsize
+        self.instructions = instructions
         self.size = max(size, instructions // 4)
         """A measure of the time that compiling took."""
         if not re.search(_REPEAT_COUNT, source):
@@ -108,6 +119,26 @@ class Regexp:
 def compile_regexp(source: str, size_max: int = SIZE_MAX, *, captures: bool = False) -> Regexp:
     """Compiles an expression like Go's `regexp.Compile`. Raises `RegexpError`, also if it is too large."""
     return Regexp(source, size_max, captures=captures)
+
+
+def check_for_envoy(source: str) -> None:
+    r"""Raises `RegexpError` unless Envoy can compile the expression, which we never run ourselves.
+
+    `\pL{1,64}` is ordinary there, but would hold the GIL for 60 ms here. So its size is extrapolated.
+    """
+    try:
+        compile_regexp(source)
+    except RegexpError as error:
+        if (
+            error.problem != _TOO_LARGE or _estimate_size(source) > SIZE_MAX
+        ):  # the syntax is in doubt
+            raise
+        counts = [max(int(count), 1) for count in re.findall(_REPEAT_COUNT, source)]
+        may_nest = "){" in source or r"\E{" in source
+        copies = math.prod(counts) if may_nest else max(counts, default=1)
+        once = compile_regexp(re.sub(_REPEAT_COUNT, "{1}", source))
+        if once.instructions * copies > ENVOY_INSTRUCTIONS_MAX:
+            raise
 
 
 def _estimate_size(source: str) -> int:

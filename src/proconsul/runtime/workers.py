@@ -94,8 +94,10 @@ def _report(call: Callable[[], object], result: Future[Any]) -> None:
         return
     try:
         result.set_result(call())
-    except Exception as error:  # noqa: BLE001 - raised again where it is awaited
-        result.set_exception(error)
+    except BaseException as error:  # noqa: BLE001 - raised again where it is awaited
+        # asyncio's futures refuse `StopIteration`, and a panic of a Rust extension is no `Exception`.
+        is_usual = isinstance(error, Exception) and not isinstance(error, StopIteration)
+        result.set_exception(error if is_usual else RuntimeError(repr(error)))
         del result  # the error refers to this frame, which would form a cycle
 
 

@@ -8,7 +8,7 @@ import warnings
 
 import pytest
 
-from proconsul.domain.regexp import RegexpError, compile_regexp
+from proconsul.domain.regexp import RegexpError, check_for_envoy, compile_regexp
 
 
 def groups_of(expression: str, text: str) -> list[str] | None:
@@ -121,3 +121,24 @@ def test_filters_of_events_are_small_and_quick() -> None:
     }
     with pytest.raises(RegexpError, match="expression takes too long"):
         matching("(.|a)*a(.|b){600}c", ["".join(random.Random(1).choices("ab", k=2000))])
+
+
+@pytest.mark.parametrize("count", ["{1000000000}", "{1,99999999999}", "{99999999999,}"])
+def test_a_huge_count_is_an_error_as_in_go_and_not_a_literal(count: str) -> None:
+    with pytest.raises(RegexpError, match="invalid repeat count"):
+        compile_regexp(f"a{count}")
+    assert compile_regexp(f"a\\{count}").matches(f"a{count}")
+
+
+@pytest.mark.parametrize("expression", [r"\pL{12}", r"/users/[\pL\pN_-]{1,64}", r"(\pL{8}-){4}"])
+def test_envoy_may_repeat_unicode_classes(expression: str) -> None:
+    check_for_envoy(expression)
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [r"\pL{900}", r"(\pL{30}){30}", r"\pL{30}\Q\E{30}", r"\pL{64}(", "a{1000,999}" * 3],
+)
+def test_envoy_gets_no_invalid_or_huge_expression(expression: str) -> None:
+    with pytest.raises(RegexpError):
+        check_for_envoy(expression)

@@ -76,3 +76,22 @@ def test_a_client_that_abandons_its_computations_does_not_occupy_all_threads() -
 
     started, release = list[bool](), threading.Event()
     asyncio.run(main())
+
+
+class Panic(BaseException):
+    """Like the `PanicException` of extensions in Rust."""
+
+
+@pytest.mark.parametrize("kind", [StopIteration, Panic])
+def test_an_unusual_error_costs_neither_a_thread_nor_a_slot(kind: type[BaseException]) -> None:
+    def fail() -> None:
+        raise kind
+
+    async def main() -> None:
+        async with asyncio.timeout(10):
+            for _ in range(3):
+                with pytest.raises(RuntimeError, match=kind.__name__):
+                    await compute(fail)
+            assert await compute(abs, -1) == 1
+
+    asyncio.run(main())

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.config_entries.kinds import ServiceRoute, ServiceRouteHTTPMatch
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
-from proconsul.domain.regexp import RegexpError, compile_regexp
+from proconsul.domain.regexp import RegexpError, check_for_envoy
 
 log = logging.getLogger("proconsul.proxycfg")
 
@@ -54,7 +54,7 @@ def _problem(route: ServiceRoute, shares_routes: bool) -> str:
         expressions.append(header.regex)
     for expression in filter(None, expressions):
         try:
-            compile_regexp(expression)
+            check_for_envoy(expression)
         except RegexpError as error:
             # Envoy takes larger expressions than we do.
             if shares_routes or not error.may_be_valid:

@@ -32,7 +32,7 @@ from proconsul.domain.intention_permissions import (
     IntentionPermission,
     precedence_of,
 )
-from proconsul.domain.regexp import RegexpError, compile_regexp
+from proconsul.domain.regexp import RegexpError, check_for_envoy
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote as quote
 
@@ -250,7 +250,7 @@ def _regex_problems(where: str, regex: str) -> Iterator[str]:
         return
     yield from _string_problems(where, regex)
     try:
-        compile_regexp(regex)
+        check_for_envoy(regex)
     except RegexpError as error:
         yield f"{where} must be a regular expression of RE2: {error}"
 
