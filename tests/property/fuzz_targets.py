@@ -28,7 +28,7 @@ from proconsul.cluster.discovery import args
 from proconsul.cluster.server_meta import parse_server
 from proconsul.config.errors import SettingError
 from proconsul.config.sources import parse_text
-from proconsul.domain.acl.authorizers import authorizer
+from proconsul.domain.acl.authorizer import authorizer
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.rules import RulesError, Syntax
 from proconsul.domain.acl.translate import translate_legacy_rules

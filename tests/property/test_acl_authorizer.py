@@ -7,7 +7,7 @@ import json
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from proconsul.domain.acl.authorizers import PolicyAuthorizer, authorizer
+from proconsul.domain.acl.authorizer import Authorizer, authorizer
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.rules import PolicyRules, Resource, Rule, takes_precedence
 
@@ -36,7 +36,7 @@ def _naive(rules: list[tuple[bool, str, str]], name: str, default: str) -> str:
     return _stands([level for rule, level in over if len(rule) == longest])
 
 
-def _built(policies: list[list[tuple[bool, str, str]]], *, allow: bool) -> PolicyAuthorizer:
+def _built(policies: list[list[tuple[bool, str, str]]], *, allow: bool) -> Authorizer:
     parsed = []
     for policy in policies:
         exact = tuple(Rule(name, level) for prefix, name, level in policy if not prefix)

@@ -11,8 +11,8 @@ from typing import Any
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.router import Router
 from proconsul.domain import catalog as c
-from proconsul.domain.acl.authorizer import AllowAll, Authorizer, Scope
-from proconsul.domain.acl.authorizers import PolicyAuthorizer, authorizer
+from proconsul.domain.acl.authorizer import AllowAll, Authorizer, authorizer
+from proconsul.domain.acl.names import Scope
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
 from proconsul.rpc import methods
@@ -165,7 +165,7 @@ def only_ok() -> Authorizer:
     return Only()
 
 
-def may(rules: str) -> PolicyAuthorizer:
+def may(rules: str) -> Authorizer:
     """What a token with these rules may do."""
     return authorizer([parse_rules(rules)], default_allow=False)
 

@@ -12,8 +12,7 @@ from proconsul.agent.local_state import LocalState, LocalStateError
 from proconsul.domain import catalog as c
 from proconsul.domain import federation as f
 from proconsul.domain import kv
-from proconsul.domain.acl.authorizer import AllowAll, Authorizer
-from proconsul.domain.acl.authorizers import NOBODY
+from proconsul.domain.acl.authorizer import NOBODY, AllowAll, Authorizer
 from proconsul.domain.definitions import UnknownIdError
 from proconsul.domain.errors import DomainError, NoPathToDatacenterError
 from proconsul.rpc import methods

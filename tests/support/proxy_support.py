@@ -15,7 +15,7 @@ from proconsul.agent.proxies.environment import ProxyEnvironment
 from proconsul.agent.proxies.queries import ProxyQueries
 from proconsul.agent.proxies.source import ProxySource
 from proconsul.domain import catalog as c
-from proconsul.domain.acl.authorizers import EVERYTHING
+from proconsul.domain.acl.authorizer import EVERYTHING
 from proconsul.domain.acl.requests import ACLTokenResponse
 from proconsul.domain.config_entries.messages import IndexedConfigEntries, ServiceConfigResponse
 from proconsul.domain.connect import IndexedCARoots, IssuedCert

@@ -11,8 +11,7 @@ from proconsul.agent.checks.probes import CheckSpec
 from proconsul.agent.sync.catalog_writer import NodeIdentity
 from proconsul.agent.tokens import AgentTokenKind, AgentTokens
 from proconsul.domain import catalog as c
-from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.acl.authorizers import EVERYTHING
+from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.definitions import CheckType
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.rpc import methods

@@ -11,8 +11,7 @@ from collections.abc import Iterable
 from proconsul.acl.resolver import ENTRIES_MAX, ROOTS, RootDeniedError, TokenResolver
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.tokens import AgentTokens
-from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.acl.authorizers import EVERYTHING, agent_master
+from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer, agent_master
 from proconsul.domain.catalog import (
     CONNECT_PROXY,
     HealthCheck,

@@ -12,10 +12,10 @@ from typing import Any, TypeVar, cast
 
 import msgspec
 
-from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.acl.authorizers import (
+from proconsul.domain.acl.authorizer import (
     UNPRIVILEGED_BYTES_MAX,
     UNPRIVILEGED_VALUES_MAX,
+    Authorizer,
     require_for_large_request,
 )
 from proconsul.domain.base import decode, encode

@@ -21,8 +21,7 @@ import msgspec
 from msgspec import Struct
 
 from proconsul.domain import errors
-from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.acl.authorizers import EVERYTHING, NOBODY
+from proconsul.domain.acl.authorizer import EVERYTHING, NOBODY, Authorizer
 from proconsul.domain.base import encode
 from proconsul.rpc import methods
 from proconsul.rpc.admission import Admission, decode_response

@@ -12,7 +12,7 @@ from itertools import chain, islice
 
 from msgspec.structs import replace
 
-from proconsul.domain.acl.authorizer import Scope
+from proconsul.domain.acl.names import Scope
 from proconsul.domain.base import has_same_bytes
 from proconsul.domain.kv import DirEntry
 from proconsul.state.errors import StateError

@@ -14,7 +14,7 @@ from proconsul.acl.resolver import RootDeniedError, TokenResolver
 from proconsul.acl.settings import AclSettings
 from proconsul.acl.token_rows import NothingKnown
 from proconsul.domain import errors
-from proconsul.domain.acl.authorizers import EVERYTHING
+from proconsul.domain.acl.authorizer import EVERYTHING
 from proconsul.domain.acl.requests import (
     ACLPolicyBatchResponse,
     ACLRoleBatchResponse,

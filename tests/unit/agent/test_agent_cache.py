@@ -19,7 +19,6 @@ from proconsul.agent import cache_entries, cache_types
 from proconsul.agent.cache import Cache, CacheMeta, CacheOptions
 from proconsul.agent.cache_types import DATACENTERS, HEALTH_SERVICES
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer
-from proconsul.domain.acl.authorizers import PolicyAuthorizer
 from proconsul.domain.acl.rules import NO_RULES
 from proconsul.domain.catalog import (
     CheckServiceNode,
@@ -334,7 +333,7 @@ def test_a_response_is_measured_without_encoding_it() -> None:
 
 def test_nothing_is_remembered_for_who_may_not_read_it() -> None:
     async def test(cache: Cache, servers: Servers) -> None:
-        servers.authorizer = PolicyAuthorizer(NO_RULES, default_allow=False)
+        servers.authorizer = Authorizer(NO_RULES, default_allow=False)
         for _ in range(2):
             _, meta = await cache.get(HEALTH_SERVICES, REQUEST)
             assert not meta.hit
@@ -347,8 +346,8 @@ def test_no_kind_of_answer_is_refreshed_for_a_token_without_permissions() -> Non
     match = SimpleNamespace(entries=[SimpleNamespace(name="web")])
     request = SimpleNamespace(service_name="web", name="web", node="n1", match=match)
     kinds = [kind for kind in vars(cache_types).values() if isinstance(kind, cache_types.CacheType)]
-    nothing = PolicyAuthorizer(NO_RULES, default_allow=False)
-    everything = PolicyAuthorizer(NO_RULES, default_allow=True)
+    nothing = Authorizer(NO_RULES, default_allow=False)
+    everything = Authorizer(NO_RULES, default_allow=True)
     for kind in kinds:
         assert kind.may_read(everything, request), kind.name
         if kind.refresh and kind.depends_on_permissions:

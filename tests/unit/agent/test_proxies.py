@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from proxy_support import Agent, chain_of, running_agent, sidecar_row
 
 from proconsul.domain import catalog as c
-from proconsul.domain.acl.authorizers import NOBODY
+from proconsul.domain.acl.authorizer import NOBODY
 from proconsul.domain.config_entries import kinds
 from proconsul.domain.config_entries.messages import IndexedConfigEntries
 from proconsul.domain.discovery_chain.graph import ChainError

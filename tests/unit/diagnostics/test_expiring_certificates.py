@@ -10,7 +10,7 @@ from typing import Any
 
 from proconsul.diagnostics.inventory.certificates import DatacenterCertificates, report
 from proconsul.domain import held_certificates as held
-from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
+from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.gossip.core.serf import MemberStatus
@@ -47,7 +47,7 @@ class Pool:
 
 def census(rules: str) -> dict[str, tuple[int, str]]:
     pool: Any = Pool()
-    call = Call(PolicyAuthorizer(parse_rules(rules), default_allow=True), None)
+    call = Call(Authorizer(parse_rules(rules), default_allow=True), None)
     found = virtual_time.run(
         CertificateCensus(pool, TaskScope("test").spawn).certificates(DCSpecificRequest(), call)
     )

@@ -16,7 +16,7 @@ from proconsul.diagnostics.inventory.service_list import (
 )
 from proconsul.diagnostics.inventory.service_rows import ServiceRow, merge, summarise
 from proconsul.domain import catalog
-from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
+from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.acl.rules import NO_RULES
 from proconsul.domain.errors import DomainError
 from proconsul.rpc import methods
@@ -106,7 +106,7 @@ def test_the_agent_stops_following_when_nobody_asks() -> None:
 def test_invented_tokens_leave_capacity_for_those_with_permissions() -> None:
     async def scenario() -> None:
         async with TaskScope("test") as scope:
-            servers, nothing = Servers(scope), PolicyAuthorizer(NO_RULES, default_allow=False)
+            servers, nothing = Servers(scope), Authorizer(NO_RULES, default_allow=False)
             for number in range(LISTS_MAX):
                 with suppress(DomainError):
                     await servers.lists.get(f"invented-{number}", nothing, 0, 0)

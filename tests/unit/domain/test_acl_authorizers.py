@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import inspect
+
 import pytest
 
-from proconsul.domain.acl.authorizers import PolicyAuthorizer, agent_master, authorizer
+from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer, agent_master, authorizer
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.rules import NO_RULES
 
 LEVELS = ("deny", "read", "write")
 
 
-def _of(text: str, *, default_allow: bool = False) -> PolicyAuthorizer:
+def _of(text: str, *, default_allow: bool = False) -> Authorizer:
     return authorizer([parse_rules(text)], default_allow=default_allow)
 
 
@@ -59,7 +61,7 @@ def test_words_without_names(policy: str) -> None:
 
 
 def test_a_default_of_allow_does_not_manage_acls() -> None:
-    may = PolicyAuthorizer(NO_RULES, default_allow=True)
+    may = Authorizer(NO_RULES, default_allow=True)
     assert may.key_write_prefix("")
     assert may.operator_write()
     assert may.intention_default_allow()
@@ -143,3 +145,10 @@ def test_the_agent_master_token_is_for_its_own_agent() -> None:
     assert not may.node_write("me")
     assert not may.service_read("web")
     assert not may.operator_read()
+
+
+@pytest.mark.parametrize("name", ["", "*", "web"])
+def test_without_acls_every_check_passes(name: str) -> None:
+    for method, check in inspect.getmembers(EVERYTHING, inspect.ismethod):
+        if method not in ("__init__", "reads_all"):
+            assert check(*(name for _ in inspect.signature(check).parameters)), method

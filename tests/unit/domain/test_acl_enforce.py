@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from proconsul.domain.acl.authorizers import authorizer
+from proconsul.domain.acl.authorizer import authorizer
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, authorize_all
 from proconsul.domain.acl.identities import node_policy, service_policy, valid_in
 from proconsul.domain.acl.parsing import parse_rules

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from proconsul.domain.acl.authorizers import authorizer
+from proconsul.domain.acl.authorizer import authorizer
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.rules import RulesError, Syntax
 from proconsul.domain.acl.types import MANAGEMENT_RULES

@@ -182,7 +182,8 @@ class Limited(AllowAll):
     """A token with a few rights."""
 
     def __init__(self, reads: str = "", writes: str = "", *, operator: bool = False) -> None:
-        self._reads, self._writes, self._operator = reads.split(), writes.split(), operator
+        super().__init__()
+        self._reads, self._writes, self._is_operator = reads.split(), writes.split(), operator
 
     @override
     def service_read(self, service: str) -> bool:
@@ -194,7 +195,7 @@ class Limited(AllowAll):
 
     @override
     def mesh_write(self) -> bool:
-        return self._operator
+        return self._is_operator
 
 
 def test_rights() -> None:

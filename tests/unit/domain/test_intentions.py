@@ -102,6 +102,7 @@ def test_times_and_the_wire() -> None:
 
 class Limited(AllowAll):
     def __init__(self, names: str) -> None:
+        super().__init__()
         self._names = names.split()
 
     @override

@@ -9,8 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from proconsul.domain import errors, kv
-from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.acl.authorizers import EVERYTHING
+from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination

@@ -15,8 +15,7 @@ from forward_support import (
 
 from proconsul.domain import catalog as c
 from proconsul.domain import errors, kv, txn
-from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
+from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.acl.rules import NO_RULES
 from proconsul.domain.base import encode
 from proconsul.domain.options import ServiceSpecificRequest
@@ -151,7 +150,7 @@ def test_the_response_to_a_write_is_decoded_however_busy_the_agent_is(
 )
 def test_a_large_call_is_decoded_only_for_a_token_that_may_write(ops: list[object]) -> None:
     async def rights(token: str) -> Authorizer:
-        return PolicyAuthorizer(NO_RULES, default_allow=token == "writer")
+        return Authorizer(NO_RULES, default_allow=token == "writer")
 
     server = FakeServer(is_leader=True)
     server.resolve_token_later = rights  # type: ignore[method-assign]

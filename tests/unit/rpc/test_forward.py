@@ -24,7 +24,7 @@ from forward_support import (
 
 from proconsul.domain import catalog as c
 from proconsul.domain import errors, federation, kv
-from proconsul.domain.acl.authorizers import EVERYTHING, PolicyAuthorizer
+from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.acl.rules import NO_RULES
 from proconsul.domain.base import decode, encode
 from proconsul.net.stream import PeerInfo
@@ -564,15 +564,13 @@ def test_an_endpoint_is_defined_once() -> None:
 
 
 def test_permissions_that_changed_while_a_query_waited_count() -> None:
-    server = FakeServer(
-        is_leader=True, rights={"t": PolicyAuthorizer(NO_RULES, default_allow=True)}
-    )
+    server = FakeServer(is_leader=True, rights={"t": Authorizer(NO_RULES, default_allow=True)})
     asked: list[tuple[int, bool]] = []
 
     async def get(request: Any, call: Call) -> Any:
         asked.append((request.min_query_index, call.authorizer.key_read("k")))
         if request.min_query_index == 1:
-            server.rights["t"] = PolicyAuthorizer(NO_RULES, default_allow=False)
+            server.rights["t"] = Authorizer(NO_RULES, default_allow=False)
         if request.min_query_index == 2:
             del server.rights["t"]
             server.rights["other"] = EVERYTHING

@@ -10,7 +10,7 @@ from server_support import running, server_config
 
 from proconsul.domain import catalog as c
 from proconsul.domain import kv, txn
-from proconsul.domain.acl.authorizers import EVERYTHING
+from proconsul.domain.acl.authorizer import EVERYTHING
 from proconsul.domain.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Method

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from proconsul.domain.acl.authorizer import Scope
+from proconsul.domain.acl.names import Scope
 from proconsul.domain.base import encode
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.kinds import (

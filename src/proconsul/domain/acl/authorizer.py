@@ -1,203 +1,272 @@
-"""The permission checks that endpoints make before they respond (`acl/authorizer.go`).
+"""The permission checks that endpoints make before they respond (`acl/policy_authorizer.go`).
 
-Every endpoint gets an `Authorizer`. Without ACLs, it is `AllowAll`.
+Every endpoint gets an `Authorizer`. Without ACLs, it is `EVERYTHING`.
+
+Consul asks a chain: first the token's policies, then the default policy. Here, the default policy is included
+in the rules. Each check has one result, from the rule with the exact name, or else with the longest
+prefix.
 """
 
 from __future__ import annotations
 
-from typing import NamedTuple, Protocol
+from collections.abc import Iterable
+
+from typing_extensions import override
+
+from proconsul.domain.acl.names import (
+    MAY_LIST,
+    MAY_READ,
+    MAY_WRITE,
+    NO_RULE,
+    Names,
+    Scope,
+    level_of,
+)
+from proconsul.domain.acl.rules import (
+    DENY,
+    NO_RULES,
+    READ,
+    WRITE,
+    PolicyRules,
+    Resource,
+    Rule,
+    Rules,
+    merge_rules,
+)
+from proconsul.domain.errors import PermissionDeniedError
+
+UNPRIVILEGED_BYTES_MAX, UNPRIVILEGED_VALUES_MAX = 64 * 1024, 16_384
+"""Larger requests are decoded only after `require_for_large_request`."""
 
 
-class Scope(NamedTuple):
-    """A name, or all names that begin with it."""
+def _intentions(rules: Iterable[Rule]) -> Iterable[Rule]:
+    """Derives the rules for intentions.
 
-    name: str
-    is_prefix: bool
+    A token with access to a service may read them, but not change them.
+    """
+    for rule in rules:
+        policy = rule.intentions or (READ if rule.policy in {READ, WRITE} else DENY)
+        yield Rule(rule.name, policy)
 
 
-class Authorizer(Protocol):
-    """Answers what one token may do. True allows it. The default policy is already included.
+class Authorizer:
+    """Decides what a token with these rules may do. `default_allow` decides if no rule applies.
 
     `..._any` returns False if nothing at all can be read, so that no rows need to be searched.
     """
 
-    def is_unrestricted(self) -> bool:
-        """Returns True if there are no ACLs, so that nobody has to ask further."""
-        ...
+    def __init__(self, rules: PolicyRules, *, default_allow: bool) -> None:
+        self._default = default_allow
+        self._acl, self._keyring = level_of(rules.acl), level_of(rules.keyring)
+        self._operator = level_of(rules.operator)
+        self._mesh, self._peering = level_of(rules.mesh), level_of(rules.peering)
+        names = {
+            kind: Names(rules.exact.get(kind, ()), rules.prefix.get(kind, ())) for kind in Resource
+        }
+        self._agents, self._events = names[Resource.AGENT], names[Resource.EVENT]
+        self._keys, self._nodes = names[Resource.KEY], names[Resource.NODE]
+        self._queries, self._services = names[Resource.QUERY], names[Resource.SERVICE]
+        self._sessions = names[Resource.SESSION]
+        self._intentions = Names(
+            _intentions(rules.exact.get(Resource.SERVICE, ())),
+            _intentions(rules.prefix.get(Resource.SERVICE, ())),
+        )
 
-    def acl_read(self) -> bool: ...
-    def acl_write(self) -> bool: ...
-    def agent_read(self, node: str) -> bool: ...
-    def agent_write(self, node: str) -> bool: ...
-    def event_read(self, name: str) -> bool: ...
-    def event_write(self, name: str) -> bool: ...
-    def intention_default_allow(self) -> bool: ...
-    def intention_read(self, service: str) -> bool: ...
-    def intention_write(self, service: str) -> bool: ...
-    def key_list(self, prefix: str) -> bool: ...
-    def key_read(self, key: str) -> bool: ...
+    def is_unrestricted(self) -> bool:
+        """Returns True if there are no ACLs, so that callers may skip their checks of single rows."""
+        return False
+
+    def acl_read(self) -> bool:
+        return self._acl >= MAY_READ
+
+    def acl_write(self) -> bool:
+        return self._acl == MAY_WRITE
+
+    def agent_read(self, node: str) -> bool:
+        return level >= MAY_READ if (level := self._agents(node)) else self._default
+
+    def agent_write(self, node: str) -> bool:
+        return level == MAY_WRITE if (level := self._agents(node)) else self._default
+
+    def event_read(self, name: str) -> bool:
+        return level >= MAY_READ if (level := self._events(name)) else self._default
+
+    def event_write(self, name: str) -> bool:
+        return level == MAY_WRITE if (level := self._events(name)) else self._default
+
+    def intention_default_allow(self) -> bool:
+        return self._default
+
+    def intention_read(self, service: str) -> bool:
+        rules = self._intentions
+        level = rules.any_allow(MAY_READ) if service == "*" else rules(service)
+        return level >= MAY_READ if level else self._default
+
+    def intention_write(self, service: str) -> bool:
+        rules = self._intentions
+        level = rules.all_allow(MAY_WRITE) if service == "*" else rules(service)
+        return level == MAY_WRITE if level else self._default
+
+    def key_list(self, prefix: str) -> bool:
+        return level >= MAY_LIST if (level := self._keys(prefix)) else self._default
+
+    def key_read(self, key: str) -> bool:
+        return level >= MAY_READ if (level := self._keys(key)) else self._default
 
     def key_read_any(self, prefix: str) -> bool:
         """Returns True if any key below `prefix` may be readable."""
-        ...
+        return self._keys.has_scopes(prefix, default_allow=self._default)
 
     def key_scopes(self, prefix: str) -> list[Scope]:
         """Returns the parts below `prefix` that may have readable keys, in order and without overlap.
 
         Each key must still be checked with `key_read`.
         """
-        ...
+        return self._keys.scopes(prefix, default_allow=self._default)
 
-    def key_write(self, key: str) -> bool: ...
-    def key_write_prefix(self, prefix: str) -> bool: ...
-    def keyring_read(self) -> bool: ...
-    def keyring_write(self) -> bool: ...
-    def mesh_read(self) -> bool: ...
-    def mesh_write(self) -> bool: ...
-    def node_read(self, node: str) -> bool: ...
-    def node_read_any(self) -> bool: ...
-    def node_write(self, node: str) -> bool: ...
-    def operator_read(self) -> bool: ...
-    def operator_write(self) -> bool: ...
-    def peering_read(self) -> bool: ...
-    def peering_write(self) -> bool: ...
-    def prepared_query_read(self, name: str) -> bool: ...
-    def prepared_query_write(self, name: str) -> bool: ...
+    def key_write(self, key: str) -> bool:
+        return level == MAY_WRITE if (level := self._keys(key)) else self._default
+
+    def key_write_prefix(self, prefix: str) -> bool:
+        """Returns True if no rule prevents writing any key that begins with `prefix`."""
+        over = self._keys.longest_prefix(prefix)
+        if over not in (NO_RULE, MAY_WRITE):
+            return False
+        if self._keys.has_unwritable_below(prefix):
+            return False
+        return over == MAY_WRITE or self._default
+
+    def keyring_read(self) -> bool:
+        return self._keyring >= MAY_READ if self._keyring else self._default
+
+    def keyring_write(self) -> bool:
+        return self._keyring == MAY_WRITE if self._keyring else self._default
+
+    def mesh_read(self) -> bool:
+        return self._mesh >= MAY_READ if self._mesh else self.operator_read()
+
+    def mesh_write(self) -> bool:
+        return self._mesh == MAY_WRITE if self._mesh else self.operator_write()
+
+    def node_read(self, node: str) -> bool:
+        return level >= MAY_READ if (level := self._nodes(node)) else self._default
+
+    def node_read_any(self) -> bool:
+        return self._nodes.any_from(MAY_READ, default_allow=self._default)
+
+    def node_write(self, node: str) -> bool:
+        return level == MAY_WRITE if (level := self._nodes(node)) else self._default
+
+    def operator_read(self) -> bool:
+        return self._operator >= MAY_READ if self._operator else self._default
+
+    def operator_write(self) -> bool:
+        return self._operator == MAY_WRITE if self._operator else self._default
+
+    def peering_read(self) -> bool:
+        return self._peering >= MAY_READ if self._peering else self.operator_read()
+
+    def peering_write(self) -> bool:
+        return self._peering == MAY_WRITE if self._peering else self.operator_write()
+
+    def prepared_query_read(self, name: str) -> bool:
+        return level >= MAY_READ if (level := self._queries(name)) else self._default
+
+    def prepared_query_write(self, name: str) -> bool:
+        return level == MAY_WRITE if (level := self._queries(name)) else self._default
+
+    def reads_all(self, resource: str) -> bool:
+        """Returns True if the token may read every `node`, every `service`, or every `intention`."""
+        names = {"node": self._nodes, "service": self._services, "intention": self._intentions}[
+            resource
+        ]
+        return level >= MAY_READ if (level := names.all_allow(MAY_READ)) else self._default
+
     def reads_whole_catalog(self) -> bool:
         """Returns True if no node and no service is hidden from the token."""
-        ...
+        return self.reads_all("node") and self.reads_all("service")
 
-    def service_read(self, service: str) -> bool: ...
-    def service_read_any(self) -> bool: ...
-    def service_write(self, service: str) -> bool: ...
-    def service_write_any(self) -> bool: ...
-    def session_read(self, node: str) -> bool: ...
-    def session_read_any(self) -> bool: ...
-    def session_write(self, node: str) -> bool: ...
-    def snapshot(self) -> bool: ...
+    def service_read(self, service: str) -> bool:
+        return level >= MAY_READ if (level := self._services(service)) else self._default
+
+    def service_read_any(self) -> bool:
+        return self._services.any_from(MAY_READ, default_allow=self._default)
+
+    def service_write(self, service: str) -> bool:
+        return level == MAY_WRITE if (level := self._services(service)) else self._default
+
+    def service_write_any(self) -> bool:
+        """Returns True if the token may write any service."""
+        return self._services.any_allow(MAY_WRITE) == MAY_WRITE or (
+            self._default and not self._services.longest_prefix("")
+        )
+
+    def session_read(self, node: str) -> bool:
+        return level >= MAY_READ if (level := self._sessions(node)) else self._default
+
+    def session_read_any(self) -> bool:
+        return self._sessions.any_from(MAY_READ, default_allow=self._default)
+
+    def session_write(self, node: str) -> bool:
+        return level == MAY_WRITE if (level := self._sessions(node)) else self._default
+
+    def snapshot(self) -> bool:
+        return self._acl == MAY_WRITE
+
     def writes_anything(self) -> bool:
         """Returns True if the token may change anything at all."""
-        ...
+        if self._default or MAY_WRITE in (self._acl, self._keyring, self._mesh, self._operator):
+            return True
+        named = (
+            self._agents, self._events, self._intentions, self._keys, self._nodes, self._queries,
+            self._services, self._sessions,
+        )  # fmt: skip
+        return any(names.any_allow(MAY_WRITE) == MAY_WRITE for names in named)
 
 
-class AllowAll:
-    """The authorizer of a system without ACLs."""
+class AllowAll(Authorizer):
+    """The authorizer of a system without ACLs. It skips the lookup of rules in the checks that scans make."""
 
-    __slots__ = ()
+    def __init__(self) -> None:
+        super().__init__(PolicyRules(acl=WRITE), default_allow=True)
 
+    @override
     def is_unrestricted(self) -> bool:
         return True
 
-    def acl_read(self) -> bool:
-        return True
-
-    def acl_write(self) -> bool:
-        return True
-
-    def agent_read(self, node: str) -> bool:
-        return True
-
-    def agent_write(self, node: str) -> bool:
-        return True
-
-    def event_read(self, name: str) -> bool:
-        return True
-
-    def event_write(self, name: str) -> bool:
-        return True
-
-    def intention_default_allow(self) -> bool:
-        return True
-
-    def intention_read(self, service: str) -> bool:
-        return True
-
-    def intention_write(self, service: str) -> bool:
-        return True
-
-    def key_list(self, prefix: str) -> bool:
-        return True
-
-    def key_read(self, key: str) -> bool:
-        return True
-
-    def key_read_any(self, prefix: str) -> bool:
-        return True
-
-    def key_scopes(self, prefix: str) -> list[Scope]:
-        return [Scope(prefix, is_prefix=True)]
-
-    def key_write(self, key: str) -> bool:
-        return True
-
-    def key_write_prefix(self, prefix: str) -> bool:
-        return True
-
-    def keyring_read(self) -> bool:
-        return True
-
-    def keyring_write(self) -> bool:
-        return True
-
-    def mesh_read(self) -> bool:
-        return True
-
-    def mesh_write(self) -> bool:
-        return True
-
+    @override
     def node_read(self, node: str) -> bool:
         return True
 
-    def node_read_any(self) -> bool:
-        return True
-
-    def node_write(self, node: str) -> bool:
-        return True
-
-    def operator_read(self) -> bool:
-        return True
-
-    def operator_write(self) -> bool:
-        return True
-
-    def peering_read(self) -> bool:
-        return True
-
-    def peering_write(self) -> bool:
-        return True
-
-    def prepared_query_read(self, name: str) -> bool:
-        return True
-
-    def prepared_query_write(self, name: str) -> bool:
-        return True
-
-    def reads_whole_catalog(self) -> bool:
-        return True
-
+    @override
     def service_read(self, service: str) -> bool:
         return True
 
-    def service_read_any(self) -> bool:
-        return True
 
-    def service_write(self, service: str) -> bool:
-        return True
+def require_for_large_request(permissions: Authorizer) -> None:
+    """Raises `PermissionDeniedError` unless the token may write something or read ACLs.
 
-    def service_write_any(self) -> bool:
-        return True
+    Only such tokens need large requests.
+    """
+    if not permissions.writes_anything() and not permissions.acl_read():
+        raise PermissionDeniedError
 
-    def session_read(self, node: str) -> bool:
-        return True
 
-    def session_read_any(self) -> bool:
-        return True
+def authorizer(policies: Iterable[PolicyRules], *, default_allow: bool) -> Authorizer:
+    """Creates the authorizer of a token with these policies."""
+    return Authorizer(merge_rules(policies), default_allow=default_allow)
 
-    def session_write(self, node: str) -> bool:
-        return True
 
-    def snapshot(self) -> bool:
-        return True
+def agent_master(node: str) -> Authorizer:
+    """Returns the authorizer of `acl.tokens.agent_master`.
 
-    def writes_anything(self) -> bool:
-        return True
+    It is valid only on this agent, even without servers.
+    """
+    exact: Rules = {Resource.AGENT: (Rule(node, WRITE),)}
+    prefix: Rules = {Resource.NODE: (Rule("", READ),)}
+    return Authorizer(PolicyRules(exact=exact, prefix=prefix), default_allow=False)
+
+
+EVERYTHING = AllowAll()
+NOBODY = Authorizer(NO_RULES, default_allow=False)
+"""The authorizer for calls that need no token."""

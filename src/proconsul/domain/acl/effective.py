@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from proconsul.domain.acl.authorizers import PolicyAuthorizer
+from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, authorize_all
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.rules import NAMELESS, PolicyRules, Rule, Syntax, merge_rules
@@ -48,7 +48,7 @@ def effective_permissions(
     rules.sort(key=lambda rule: (rule.resource, rule.name, rule.prefix))
     trial = None
     if tried.resource:
-        authorizer = PolicyAuthorizer(merged, default_allow=default_allow)
+        authorizer = Authorizer(merged, default_allow=default_allow)
         trial = Trial(authorize_all(authorizer, [tried])[0].allow, _deciding(rules, tried))
     return rules, trial
 

@@ -1,6 +1,6 @@
 """Finds the level that the rules for one resource give to a name.
 
-Levels are numbers here, and a higher one includes the lower ones. Only `acl.authorizers` uses this module.
+Levels are numbers here, and a higher one includes the lower ones.
 """
 
 from __future__ import annotations
@@ -10,14 +10,21 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from operator import itemgetter
+from typing import NamedTuple
 
-from proconsul.domain.acl.authorizer import Scope
 from proconsul.domain.acl.rules import DENY, LIST, READ, WRITE, Rule
 
 _LEVELS = {DENY: 1, READ: 2, LIST: 3, WRITE: 4}
 MAY_READ, MAY_LIST, MAY_WRITE = 2, 3, 4
 NO_RULE = 0
 """No rule applies, so the default policy decides."""
+
+
+class Scope(NamedTuple):
+    """A name, or all names that begin with it."""
+
+    name: str
+    is_prefix: bool
 
 
 def level_of(policy: str) -> int:

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from proconsul.agent.agent import Agent
 from proconsul.agent.cache_types import CacheType
-from proconsul.domain.acl.authorizers import (
+from proconsul.domain.acl.authorizer import (
     UNPRIVILEGED_BYTES_MAX,
     UNPRIVILEGED_VALUES_MAX,
     require_for_large_request,

@@ -13,8 +13,7 @@ from typing import TYPE_CHECKING, Any
 from proconsul.acl.remote_rows import Environment
 from proconsul.acl.resolver import TokenResolver
 from proconsul.acl.settings import AclSettings
-from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.acl.authorizers import EVERYTHING
+from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
 from proconsul.state.acl import Named
 from proconsul.state.store import Store

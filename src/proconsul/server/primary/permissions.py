@@ -10,7 +10,7 @@ from typing import Literal, TypeAlias
 from proconsul.domain import errors
 from proconsul.domain.acl import identities
 from proconsul.domain.acl import requests as r
-from proconsul.domain.acl.authorizers import authorizer
+from proconsul.domain.acl.authorizer import authorizer
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.rules import Syntax

@@ -22,8 +22,7 @@ from proconsul.agent.sync.catalog_writer import CatalogWriter
 from proconsul.agent.sync.changes import send_changes
 from proconsul.cluster.identity import Identity
 from proconsul.domain import catalog as c
-from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.acl.authorizers import EVERYTHING, NOBODY
+from proconsul.domain.acl.authorizer import EVERYTHING, NOBODY, Authorizer
 from proconsul.domain.base import encode
 from proconsul.domain.definitions import (
     CheckDefinition,

@@ -10,8 +10,7 @@ import pytest
 from http_asking import ask, make
 from http_fake_agent import FakeAgent
 
-from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.acl.authorizers import NOBODY
+from proconsul.domain.acl.authorizer import NOBODY, Authorizer
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.interfaces.http import api as api_module
 from proconsul.interfaces.http.api import BODY_BYTES_MAX, UNPRIVILEGED_BYTES_MAX, HttpApi

@@ -15,7 +15,7 @@ from proconsul.domain import autopilot as ap
 from proconsul.domain import catalog as c
 from proconsul.domain import operator as op
 from proconsul.domain import session as s
-from proconsul.domain.acl.authorizers import EVERYTHING, NOBODY
+from proconsul.domain.acl.authorizer import EVERYTHING, NOBODY
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator import SnapshotOp, SnapshotRequest, SnapshotResponse

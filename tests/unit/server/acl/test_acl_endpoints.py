@@ -12,8 +12,7 @@ from acl_in_memory import NOW_NS, AclInMemory
 from proconsul.acl.remote_rows import INDEX_WITHOUT_TOKENS
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.acl.authorizers import authorizer
+from proconsul.domain.acl.authorizer import Authorizer, authorizer
 from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.messages import MessageType

@@ -19,7 +19,7 @@ from proconsul.acl.resolver import TokenResolver
 from proconsul.acl.settings import AclSettings
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.acl.authorizer import Scope
+from proconsul.domain.acl.names import Scope
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.server.acl.source import StoreSource
 from proconsul.state.fsm import Fsm

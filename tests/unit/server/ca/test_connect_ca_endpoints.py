@@ -65,6 +65,7 @@ class Only(AllowAll):
     """Allows one thing: `service:web`, `node:node` or `operator`."""
 
     def __init__(self, allowed: str) -> None:
+        super().__init__()
         self._allowed = allowed
 
     def service_write(self, service: str) -> bool:

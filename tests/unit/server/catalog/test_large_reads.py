@@ -10,8 +10,7 @@ from endpoint_support import ServerInMemory
 
 from proconsul.domain import kv
 from proconsul.domain import options as o
-from proconsul.domain.acl.authorizer import AllowAll
-from proconsul.domain.acl.authorizers import PolicyAuthorizer
+from proconsul.domain.acl.authorizer import AllowAll, Authorizer
 from proconsul.domain.acl.rules import NO_RULES
 from proconsul.domain.catalog import HealthCheck, NodeService, RegisterRequest
 from proconsul.domain.kv import DirEntry
@@ -25,7 +24,7 @@ from proconsul.state.read_snapshots import ReadSnapshots
 from proconsul.state.transaction import Transaction
 
 KEYS, NODES = 20_000, 4_000
-EVERYBODY, NOBODY = AllowAll(), PolicyAuthorizer(NO_RULES, default_allow=False)
+EVERYBODY, NOBODY = AllowAll(), Authorizer(NO_RULES, default_allow=False)
 
 READS: dict[str, Any] = {
     methods.KVS_LIST: kv.KeyRequest(key="k"),

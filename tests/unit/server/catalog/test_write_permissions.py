@@ -11,7 +11,7 @@ from endpoint_support import Only, ServerInMemory, may, registration
 from proconsul.domain import catalog as c
 from proconsul.domain import kv, txn
 from proconsul.domain import options as o
-from proconsul.domain.acl.authorizers import PolicyAuthorizer
+from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.identities import service_policy
 from proconsul.domain.acl.types import ACLServiceIdentity
 from proconsul.domain.errors import PermissionDeniedError
@@ -56,12 +56,12 @@ def key(verb: str, name: str) -> txn.TxnOp:
     return txn.TxnOp(kv=txn.TxnKVOp(verb, kv.DirEntry(key=name)))
 
 
-def applied(server: ServerInMemory, rights: PolicyAuthorizer, *ops: txn.TxnOp) -> Any:
+def applied(server: ServerInMemory, rights: Authorizer, *ops: txn.TxnOp) -> Any:
     handler = server.table[methods.TXN_APPLY].handler
     return asyncio.run(handler(txn.TxnRequest(ops=list(ops)), Call(rights, None)))  # type: ignore[arg-type]
 
 
-def read(server: ServerInMemory, rights: PolicyAuthorizer, *ops: txn.TxnOp) -> Any:
+def read(server: ServerInMemory, rights: Authorizer, *ops: txn.TxnOp) -> Any:
     handler = server.table[methods.TXN_READ].handler
     return asyncio.run(handler(txn.TxnReadRequest(ops=list(ops)), Call(rights, None)))  # type: ignore[arg-type]
 

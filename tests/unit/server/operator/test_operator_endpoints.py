@@ -10,7 +10,7 @@ from endpoint_support import ServerInMemory, only_ok, registration
 from proconsul.domain import catalog as c
 from proconsul.domain import operator as op
 from proconsul.domain import options as o
-from proconsul.domain.acl.authorizers import NOBODY
+from proconsul.domain.acl.authorizer import NOBODY
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.rpc import methods
 from proconsul.rpc.methods import METHODS, Empty
