@@ -48,7 +48,6 @@ class Environment(NamedTuple):
     acl_datacenter: str
     """The datacenter whose servers are asked."""
     call: RpcCaller
-    """Calls an RPC, given its name and request."""
     spawn: Callable[[str, Coroutine[Any, Any, Any]], asyncio.Future[Any]]
     monotonic: Callable[[], float]
     unix_ns: Callable[[], int]
@@ -83,12 +82,14 @@ class _CacheEntry(NamedTuple, Generic[T]):
     at: float
 
 
-class Memory(Generic[T]):
+class RowCache(Generic[T]):
     """The last responses for one kind of rows, by id or secret. If there are too many, the oldest go."""
 
-    def __init__(self, noun: str, ttl_s: float, most: int, monotonic: Callable[[], float]) -> None:
+    def __init__(
+        self, noun: str, ttl_s: float, rows_max: int, monotonic: Callable[[], float]
+    ) -> None:
         self.noun, self.ttl_s = noun, ttl_s
-        self._most, self._monotonic = most, monotonic
+        self._rows_max, self._monotonic = rows_max, monotonic
         self._entries: dict[str, _CacheEntry[T]] = {}
         self._absent: dict[str, _CacheEntry[T]] = {}
         """Rows that do not exist are kept apart, so that invented tokens cannot push out real ones."""
@@ -105,7 +106,7 @@ class Memory(Generic[T]):
         self.forget(key)
         responses = self._absent if value is None else self._entries
         responses[key] = _CacheEntry(value, self._monotonic())
-        if len(responses) > self._most:
+        if len(responses) > self._rows_max:
             del responses[next(iter(responses))]
 
     def forget(self, key: str) -> None:
@@ -123,9 +124,11 @@ class RemoteRows:
         self._settings, self._env = settings, environment
         self._may_be_disabled, self._disabled_until = may_be_disabled, 0.0
         now = environment.monotonic
-        self.tokens: Memory[ACLToken] = Memory("token", settings.token_ttl_s, TOKENS_MAX, now)
-        self.policies: Memory[ACLPolicy] = Memory("policy", settings.policy_ttl_s, ROWS_MAX, now)
-        self.roles: Memory[ACLRole] = Memory("role", settings.role_ttl_s, ROWS_MAX, now)
+        self.tokens: RowCache[ACLToken] = RowCache("token", settings.token_ttl_s, TOKENS_MAX, now)
+        self.policies: RowCache[ACLPolicy] = RowCache(
+            "policy", settings.policy_ttl_s, ROWS_MAX, now
+        )
+        self.roles: RowCache[ACLRole] = RowCache("role", settings.role_ttl_s, ROWS_MAX, now)
         self._calls: dict[tuple[str, ...], asyncio.Future[Any]] = {}
         """Calls in flight, by what they ask for."""
         self._cached = asyncio.Event()
@@ -149,8 +152,8 @@ class RemoteRows:
                 await asyncio.sleep(QUERY_RETRY_S)
         await asyncio.sleep(earliest - self._env.monotonic())
         self._cached.clear()
-        for memory in (self.tokens, self.policies, self.roles):
-            memory.expired_at = self._env.monotonic()
+        for cache in (self.tokens, self.policies, self.roles):
+            cache.expired_at = self._env.monotonic()
 
     def _watch_from(self, index: int) -> None:
         if not self._cached.is_set():
@@ -159,8 +162,8 @@ class RemoteRows:
 
     def forget(self, noun: str, row_id: str) -> None:
         """Forget a `token` (given by its secret), `policy` or `role`."""
-        memories: tuple[Memory[Any], ...] = (self.tokens, self.policies, self.roles)
-        next(memory for memory in memories if memory.noun == noun).forget(row_id)
+        caches: tuple[RowCache[Any], ...] = (self.tokens, self.policies, self.roles)
+        next(cache for cache in caches if cache.noun == noun).forget(row_id)
 
     @property
     def are_disabled(self) -> bool:
@@ -177,7 +180,7 @@ class RemoteRows:
             until.limit(known.at + self.tokens.ttl_s)
             return known.value
         metrics.incr("consul.acl.token.cache_miss", 1)
-        call = self._shared(("token", secret), lambda: self._ask_token(secret, known))
+        call = self._shared(("token", secret), lambda: self._fetch_token(secret, known))
         if known is not None and self._settings.down_policy == "async-cache":
             until.limit(now())
             return known.value
@@ -196,7 +199,9 @@ class RemoteRows:
         )
         return await self._env.call(methods.ACL_TOKEN_READ, request)
 
-    async def _ask_token(self, secret: str, known: _CacheEntry[ACLToken] | None) -> ACLToken | None:
+    async def _fetch_token(
+        self, secret: str, known: _CacheEntry[ACLToken] | None
+    ) -> ACLToken | None:
         try:
             response = await self._read_token(secret)
         except (ProconsulError, TimeoutError) as error:
@@ -226,20 +231,20 @@ class RemoteRows:
     # -- policies and roles ----------------------------------------------------------------
 
     async def linked(
-        self, memory: Memory[T], token: ACLToken, ids: Iterable[str], until: Until
+        self, cache: RowCache[T], token: ACLToken, ids: Iterable[str], until: Until
     ) -> list[T]:
-        """The `policies` or `roles` (given by their `memory`) of a token that exist.
+        """The `policies` or `roles` (given by their `cache`) of a token that exist.
 
         Raises `AclRemoteError`, `AclNotFoundError`, `TokenChanged`.
         """
         found, missing, old = list[T](), list[str](), dict[str, T | None]()
         now = self._env.monotonic()
         for row_id in ids:
-            known = memory.get(row_id)
+            known = cache.get(row_id)
             if known is None:
                 missing.append(row_id)
-            elif memory.is_fresh(known):
-                until.limit(known.at + memory.ttl_s)
+            elif cache.is_fresh(known):
+                until.limit(known.at + cache.ttl_s)
                 found += _existing([known.value])
             else:
                 old[row_id] = known.value
@@ -247,18 +252,18 @@ class RemoteRows:
             return found
         wanted = [*missing, *old]
         call = self._shared(
-            (memory.noun, token.secret_id, *wanted),
-            lambda: self._ask_linked(memory, token.secret_id, wanted, old),
+            (cache.noun, token.secret_id, *wanted),
+            lambda: self._fetch_linked(cache, token.secret_id, wanted, old),
         )
         if not missing and self._settings.down_policy == "async-cache":
             until.limit(now)
             return found + _existing(old.values())
-        until.limit(now + memory.ttl_s)
-        asked: list[T] = await _result(call)
-        return found + asked
+        until.limit(now + cache.ttl_s)
+        fetched: list[T] = await _result(call)
+        return found + fetched
 
-    async def _ask_linked(
-        self, memory: Memory[T], secret: str, ids: list[str], old: dict[str, T | None]
+    async def _fetch_linked(
+        self, cache: RowCache[T], secret: str, ids: list[str], old: dict[str, T | None]
     ) -> list[T]:
         options: dict[str, Any] = {
             "datacenter": self._env.acl_datacenter,
@@ -267,7 +272,7 @@ class RemoteRows:
         }
         rows: Sequence[ACLPolicy | ACLRole]
         try:
-            if memory is self.policies:
+            if cache is self.policies:
                 policies = ACLPolicyBatchGetRequest(policy_ids=ids, **options)
                 rows = (await self._env.call(methods.ACL_POLICY_RESOLVE, policies)).policies or ()
             else:
@@ -283,23 +288,23 @@ class RemoteRows:
                 raise TokenChanged from error
             if self._extends and len(old) == len(ids):
                 for row_id, value in old.items():
-                    memory.put(row_id, value)
+                    cache.put(row_id, value)
                 return _existing(old.values())
             raise AclRemoteError(error) from error
         by_id: dict[str, Any] = {row.id: row for row in rows}
         for row_id in ids:
-            memory.put(row_id, by_id.get(row_id))
+            cache.put(row_id, by_id.get(row_id))
         return list(by_id.values())
 
     # -- calls -----------------------------------------------------------------------------
 
     def _shared(
-        self, key: tuple[str, ...], ask: Callable[[], Coroutine[Any, Any, Any]]
+        self, key: tuple[str, ...], fetch: Callable[[], Coroutine[Any, Any, Any]]
     ) -> asyncio.Future[Any]:
         """The call that is in flight for `key`, or a new one."""
         call = self._calls.get(key)
         if call is None:
-            call = self._calls[key] = self._env.spawn(f"acl {key[0]}", _outcome(ask()))
+            call = self._calls[key] = self._env.spawn(f"acl {key[0]}", _outcome(fetch()))
             call.add_done_callback(lambda _: self._calls.pop(key, None))
         return call
 
@@ -319,10 +324,10 @@ def _existing(rows: Iterable[T | None]) -> list[T]:
     return [row for row in rows if row is not None]
 
 
-async def _outcome(ask: Coroutine[Any, Any, Any]) -> Any:
+async def _outcome(fetch: Coroutine[Any, Any, Any]) -> Any:
     """The response or the error, as a value: a failed call may have nobody left who waits for it."""
     try:
-        return await ask
+        return await fetch
     except (ProconsulError, TokenChanged) as error:
         return error
 

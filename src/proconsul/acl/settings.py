@@ -34,5 +34,5 @@ class AclSettings(Section, frozen=True):
 
     @property
     def allows_by_default(self) -> bool:
-        """What no rule speaks of."""
+        """True if an access is allowed when no rule applies to it."""
         return not self.enabled or self.default_policy == "allow"

@@ -11,7 +11,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Protocol, TypeVar
 
-from proconsul.acl.remote_rows import Environment, Memory, RemoteRows, TokenChanged, Until
+from proconsul.acl.remote_rows import Environment, RemoteRows, RowCache, TokenChanged, Until
 from proconsul.domain import errors
 from proconsul.domain.acl.identities import (
     embedded_policy,
@@ -110,7 +110,7 @@ class TokenRows:
     async def _linked(
         self,
         look: Callable[[str], tuple[bool, T | None]],
-        memory: Memory[T],
+        cache: RowCache[T],
         token: ACLToken,
         ids: list[str],
         until: Until,
@@ -123,10 +123,10 @@ class TokenRows:
                 found.append(row)
             elif is_final:  # this is normal, because a role keeps its links to deleted policies
                 log.debug(
-                    "%s not found for identity: id=%s accessorID=%s", memory.noun, row_id, token.accessor_id
+                    "%s not found for identity: id=%s accessorID=%s", cache.noun, row_id, token.accessor_id
                 )  # fmt: skip
             else:
                 elsewhere.append(row_id)
         if elsewhere:
-            found += await self._remote.linked(memory, token, elsewhere, until)
+            found += await self._remote.linked(cache, token, elsewhere, until)
         return found

@@ -79,7 +79,7 @@ class Agent:
         self._departing: asyncio.Task[None] | None = None
         self.stopped = asyncio.Event()
         """Set once the agent was told to leave: the process ends."""
-        # Calls of HTTP and DNS clients go to the core without a step in between: they are many.
+        # Calls of HTTP and DNS clients are frequent, so they go directly to the core.
         self.rpc, self.try_rpc = core.rpc, core.try_rpc
         self.state_version, self.snapshot = core.state_version, core.snapshot
         self.contact_if_unchanged, self.counts_calls = core.contact_if_unchanged, core.counts_calls

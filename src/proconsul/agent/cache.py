@@ -2,7 +2,7 @@
 
 An entry has the response to one request: a type of request with its datacenter, token and parameters. For
 most types, a blocking query stays open as long as somebody has asked within the last three days. A cached
-answer is then as fresh as the connection to the servers. Other types keep a response until `max-age` or
+response is then as fresh as the connection to the servers. Other types keep a response until `max-age` or
 `must-revalidate` asks for a newer one. If a refresh fails, the old response stays. After several failures,
 the next attempt is delayed.
 
@@ -40,7 +40,7 @@ from proconsul.telemetry.metrics import Metrics
 from proconsul.util.clock import Rng
 from proconsul.util.defaults import QUERY_RETRY_S
 
-UNASKED_MAX = 3
+UNREAD_UPDATES_MAX = 3
 """An entry is forgotten after so many new responses that nobody asked for."""
 BACKOFF_AFTER = 3
 """After so many failed refreshes, the next one is delayed."""
@@ -172,7 +172,7 @@ class Cache:
         value, index = await self._query(kind, request)
         return value, CacheMeta(index=index)
 
-    # -- one answer
+    # -- one response
 
     @staticmethod
     def _satisfies(entry: CacheEntry, request: QueryOptions, revalidate: bool, seen: Any) -> bool:
@@ -240,7 +240,7 @@ class Cache:
             entry.fetching = False
             changed, entry.changed = entry.changed, asyncio.Event()
             changed.set()
-            if is_mislabelled or not self._is_worth_it(entry):
+            if is_mislabelled or not self._should_keep(entry):
                 self._entries.remove(entry)
                 return
             if not entry.kind.refresh:
@@ -249,12 +249,12 @@ class Cache:
                 await asyncio.sleep(delay)
 
     @staticmethod
-    def _is_worth_it(entry: CacheEntry) -> bool:
+    def _should_keep(entry: CacheEntry) -> bool:
         """Whether an entry is kept after it was fetched."""
         if (error := entry.error) is not None:
             return entry.valid and not (is_permission_denied(error) or ACL_NOT_FOUND in str(error))
         entry.unread_updates = 0 if entry.waiting else entry.unread_updates + 1
-        return entry.unread_updates < UNASKED_MAX
+        return entry.unread_updates < UNREAD_UPDATES_MAX
 
     async def _fetch_once(self, entry: CacheEntry, request: Any) -> None:
         kind, loop = entry.kind, asyncio.get_running_loop()
@@ -285,8 +285,8 @@ class Cache:
             # After a failure, the same index may stand for the data of a restored backup.
             changes["min_query_index"] = entry.index if entry.error is None else 0
             changes["max_query_time_ns"] = int(kind.query_timeout_s * _NS)
-        touch = msgspec.structs.replace(request, **changes) if changes else request
-        return await self._query(kind, touch)
+        request = msgspec.structs.replace(request, **changes) if changes else request
+        return await self._query(kind, request)
 
     async def _query(self, kind: CacheType, request: Any) -> tuple[Any, int]:
         value = await self._rpc(kind.method, request)

@@ -23,9 +23,9 @@ ENTRIES_MAX = 10_000
 """Each entry may have an open query at a server."""
 ENTRIES_PER_CLIENT_MAX = 128
 BYTES_MAX = 128 << 20
-"""The estimated size of all requests and answers when they are encoded."""
+"""The estimated size of all requests and responses when they are encoded."""
 _SAMPLE, _TEXT_SAMPLE = 8, 256
-"""How many rows of a response are measured, and how many items of a list of texts."""
+"""How many rows of a response are measured, and how many items of a list of strings."""
 _FIELD_BYTES = 12
 """The usual size of the name of a field, with the headers of msgpack."""
 

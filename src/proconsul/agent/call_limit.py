@@ -10,7 +10,7 @@ from proconsul.util.throttle import TokenBucket
 
 
 class CallLimit:
-    """`rate` calls a second, `burst` at once."""
+    """Allows `rate` calls per second, and bursts of `burst` calls."""
 
     def __init__(self, metrics: Metrics, rate: float = -1.0, burst: int = 1000) -> None:
         """A negative `rate` is no limit."""

@@ -35,7 +35,7 @@ from proconsul.gossip.transport import SocketTransport
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc.admission import decode_response
 from proconsul.rpc.caller import with_options
-from proconsul.rpc.cross_dc import CALL_S
+from proconsul.rpc.cross_dc import deadline_of
 from proconsul.rpc.dependencies import Dependencies
 from proconsul.rpc.dialer import HopError
 from proconsul.rpc.direct_dialer import DirectDialer
@@ -212,7 +212,7 @@ class ClientCore:
         body = encode(request)
         loop = asyncio.get_running_loop()
         give_up = loop.time() + self.config.rpc_hold_s
-        deadline = loop.time() + CALL_S + self._wait_s(request)
+        deadline = deadline_of(request, loop.time())
         while True:
             server = self.router.find_route(self.config.identity.datacenter)
             failure: ProconsulError = errors.NoServersError()
@@ -284,12 +284,6 @@ class ClientCore:
                 failure = error
                 self.router.failed(server)
         raise failure
-
-    @staticmethod
-    def _wait_s(request: Any) -> float:
-        if not getattr(request, "min_query_index", 0):
-            return 0.0
-        return min(request.max_query_time_ns / 1e9 or 300.0, 600.0) * (1 + 1 / 16)
 
     async def _pause(self, had_server: bool) -> None:
         step = self.config.rpc_hold_s / 16

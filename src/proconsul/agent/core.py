@@ -1,8 +1,8 @@
 """What an agent needs of its core.
 
 A core makes the agent a member of the cluster and answers its calls. There are two: `server_core.ServerCore`
-has a server in this process, and `client.Client` asks the servers of the datacenter. Everything else in an
-agent works with either of them and does not ask which one it has.
+has a server in this process, and `client.ClientCore` asks the servers of the datacenter. Everything else in
+an agent works with either of them and does not ask which one it has.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class AgentCore(Protocol):
     wan: GossipPool | None
     """None on clients, and on servers of a single datacenter."""
     federation: Federation | None
-    """The way through mesh gateways; None on clients, and where servers reach each other directly."""
+    """The route through mesh gateways; None on clients, and where servers reach each other directly."""
     on_lan_event: Callable[[PoolEvent], None]
     """Is called with every event of the LAN pool, after the core has seen it."""
 

@@ -15,6 +15,7 @@ from msgspec import Struct
 
 from proconsul.agent.capacity import Capacity
 from proconsul.domain.catalog import CRITICAL, HealthCheck, NodeService
+from proconsul.runtime.time_limit import wait_for_event
 from proconsul.util.errors import ProconsulError
 
 
@@ -139,10 +140,7 @@ class LocalState:
 
         unsubscribe = self.subscribe(look, service_id)
         try:
-            async with asyncio.timeout(timeout_s):
-                await changed.wait()
-        except TimeoutError:
-            return
+            await wait_for_event(changed, timeout_s)
         finally:
             unsubscribe()
 

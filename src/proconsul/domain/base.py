@@ -13,6 +13,7 @@ field that is not optional here, because Go reads nil as the zero value of any t
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime
 from functools import cache
@@ -24,7 +25,7 @@ import msgpack
 import msgspec
 from msgspec import UNSET, Raw, UnsetType
 
-from proconsul.domain.fields import Tag, declared_fields, untagged
+from proconsul.domain.fields import Field, Tag, declared_fields, untagged
 from proconsul.util.errors import WireError
 from proconsul.util.naming import go_name
 from proconsul.wire.msgpack import unpack_large, unpack_text
@@ -150,18 +151,11 @@ def is_nil(raw: Raw) -> bool:
     return len(view) == 0 or view[0] == 0xC0
 
 
-class _OwnDecoder:
-    """Decodes a `SelfMarshalled` type."""
-
-    def __init__(self, type_: type[SelfMarshalled]) -> None:
-        self.decode: Any = type_.from_wire
-
-
 @cache
-def _decoder(type_: Any) -> msgspec.msgpack.Decoder[Any] | _OwnDecoder:
+def _decoder(type_: Any) -> Callable[[Any], Any]:
     if isinstance(type_, type) and issubclass(type_, SelfMarshalled):
-        return _OwnDecoder(type_)
-    return msgspec.msgpack.Decoder(type_)
+        return type_.from_wire
+    return msgspec.msgpack.Decoder(type_).decode
 
 
 def encode(value: object) -> bytes:
@@ -195,7 +189,7 @@ def decode(data: bytes | memoryview | Raw, type_: type[T]) -> T:
     if len(data) > _MESSAGE_BYTES_MAX:
         raise WireError(f"msgpack message of {len(data)} bytes exceeds {_MESSAGE_BYTES_MAX}")
     try:
-        result: T = _decoder(type_).decode(data)  # type: ignore[arg-type]  # classes are hashable
+        result: T = _decoder(type_)(data)  # type: ignore[arg-type]  # classes are hashable
     except UnicodeDecodeError:
         return _decode_escaped(memoryview(data), type_)
     except (msgspec.MsgspecError, RecursionError) as error:
@@ -240,15 +234,9 @@ def _shape(tree: object, type_: Any) -> object:
     if type_ is Any:
         return _shape(tree, str) if isinstance(tree, bytes) else tree
     if isinstance(type_, type) and issubclass(type_, GoStruct) and isinstance(tree, dict):
-        hints = _hints(type_)
-        names = _names(type_)
-        return type_(
-            **{
-                names[key]: _shape(item, hints[names[key]])
-                for key, item in tree.items()
-                if key in names
-            }
-        )
+        fields = wire_fields(type_)
+        known = ((fields[key], item) for key, item in tree.items() if key in fields)
+        return type_(**{field.name: _shape(item, field.type) for field, item in known})
     if type_ is float and type(tree) is int:
         return float(tree)
     if type(tree) is type_:
@@ -262,15 +250,9 @@ def _parts(type_: Any) -> tuple[Any, tuple[Any, ...]]:
 
 
 @cache
-def _names(type_: type[GoStruct]) -> dict[bytes, str]:
-    """Returns the attributes by their names on the wire."""
-    fields = zip(type_.__struct_encode_fields__, type_.__struct_fields__, strict=True)
-    return {key.encode(): name for key, name in fields}
-
-
-@cache
-def _hints(type_: type) -> dict[str, Any]:
-    return {field.name: field.type for field in declared_fields(type_)}
+def wire_fields(type_: type[GoStruct]) -> dict[bytes, Field]:
+    """Returns the fields of a struct by their names on the wire."""
+    return {field.encode_name.encode(): field for field in declared_fields(type_)}
 
 
 def _builtin(value: object) -> object:

@@ -9,14 +9,13 @@ accept snake_case. Durations are text ("10s") or nanoseconds. The errors are Go'
 
 from __future__ import annotations
 
-import types
 from functools import cache
-from typing import Any, TypeVar, Union, get_args, get_origin
+from typing import Any, TypeVar, get_args, get_origin
 
 import msgspec
 
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
-from proconsul.domain.base import Int64, Uint64, zero_value
+from proconsul.domain.base import Int64, Uint64, non_optional, zero_value
 from proconsul.domain.catalog import (
     ConnectProxyConfig,
     DeregisterRequest,
@@ -38,6 +37,7 @@ from proconsul.domain.golang.parse import (
     GoDecodeError,
     is_unset,
     parse_json,
+    type_mismatch,
     with_floats,
 )
 from proconsul.util.goduration import parse_duration_ns
@@ -59,6 +59,16 @@ _OWN_DECODER = frozenset(
 )  # fmt: skip
 """Types that Consul decodes through an anonymous struct. Go's error texts then do not name the struct."""
 _INT_BITS = 63
+_SIGNED = range(1 - (1 << _INT_BITS), 1 << _INT_BITS)
+_RANGES = {int: _SIGNED, Int64: _SIGNED, Uint64: range(1 << 64)}
+_GO_TYPES = {
+    str: "string",
+    bool: "bool",
+    float: "float64",
+    int: "int",
+    Int64: "int",
+    Uint64: "uint64",
+}
 _UNCHANGED = (str, bool)
 """Values of these types need no conversion and no check. Most fields have such a type."""
 
@@ -68,7 +78,7 @@ def decode_struct(value: Any, type_: type[T], where: str = "") -> T:
     if value is None:
         return type_()
     if not isinstance(value, dict):
-        raise _mismatch(value, where, f"structs.{type_.__name__}")
+        raise type_mismatch(value, where, f"structs.{type_.__name__}")
     fields = _fields(type_)  # type: ignore[arg-type]  # mypy does not know that classes are hashable
     kwargs: dict[str, Any] = {}
     for key, item in value.items():
@@ -81,10 +91,8 @@ def decode_struct(value: Any, type_: type[T], where: str = "") -> T:
         kind: object = type(item)
         if kind is plain_type and (kind is not int or 0 <= item < 1 << _INT_BITS):
             kwargs[name] = item
-        elif isinstance(item, (dict, list)):
-            kwargs[name] = _value(item, annotation, _field_path(type_, where, shown), name)
         elif item is not None:
-            kwargs[name] = _convert(item, annotation, _field_path(type_, where, shown), name)
+            kwargs[name] = _value(item, annotation, _field_path(type_, where, shown), name)
     if type_ is NodeService and (connect := kwargs.get("connect")) and connect.sidecar_service:
         sidecar = decode_struct(connect.sidecar_service, ServiceBody)
         kwargs["connect"] = ServiceConnect(connect.native, sidecar.as_stored())
@@ -101,7 +109,7 @@ def _field_path(type_: type, where: str, field: str) -> str:
 
 def decode_json(body: bytes, type_: type[T]) -> T:
     """Converts a request's body to a struct. Raises `GoDecodeError`."""
-    return decode_struct((parse_json(body)), type_)
+    return decode_struct(parse_json(body), type_)
 
 
 @cache
@@ -118,94 +126,49 @@ def _fields(type_: type) -> dict[str, _Field]:
 
 def _plain_type(annotation: Any) -> type | None:
     """Returns the type of JSON values that a field accepts without conversion, or None."""
-    if annotation in (int, Int64, Uint64):
+    if annotation in _RANGES:
         return int
     return annotation if annotation in _UNCHANGED else None
 
 
 def _value(value: Any, annotation: Any, shown: str, name: str) -> Any:
     """Converts the value of a field or an item, of any type."""
-    if not isinstance(value, (dict, list)):
-        return _convert(value, annotation, shown, name)
-    annotation, origin = _shape(annotation)
-    if annotation is Any:
-        return with_floats(value)
-    if isinstance(value, list):
-        if origin is not list:
-            return _convert(value, annotation, shown, name)
-        inner = get_args(annotation)[0]
-        return [_value(item, inner, shown, "") for item in value]
-    if name == "sidecar_service":
-        return value  # a definition, which is decoded later with its own types
-    if origin is dict:
-        inner = get_args(annotation)[1]
-        return {key: _value(item, inner, shown, "") for key, item in value.items()}
-    if isinstance(annotation, type) and issubclass(annotation, msgspec.Struct):
-        return decode_struct(value, annotation, shown)
-    return _convert(value, annotation, shown, name)
-
-
-def _convert(value: Any, annotation: Any, shown: str, name: str) -> Any:
-    """Converts a scalar, or reports a list or map in the wrong place."""
     if type(value) is annotation and annotation in _UNCHANGED:
         return value
-    if annotation == Uint64:
-        return _unsigned(value, shown)
-    if annotation == Int64:
-        annotation = int
     if value is None:
         return zero_value(annotation)
     if name.endswith("_ns"):
         return _duration(value)
-    annotation, origin = _shape(annotation)
+    annotation = non_optional(annotation)
     if annotation is Any:
         return with_floats(value)
-    if origin is not None:
-        raise _mismatch(value, shown, _go_type(annotation))
+    if isinstance(value, list) and get_origin(annotation) is list:
+        inner = get_args(annotation)[0]
+        return [_value(item, inner, shown, "") for item in value]
+    if isinstance(value, dict):
+        if name == "sidecar_service":
+            return value  # a definition, which is decoded later with its own types
+        if isinstance(annotation, type) and issubclass(annotation, msgspec.Struct):
+            return decode_struct(value, annotation, shown)
+        if get_origin(annotation) is dict:
+            inner = get_args(annotation)[1]
+            return {key: _value(item, inner, shown, "") for key, item in value.items()}
     return _scalar(value, annotation, shown)
 
 
-@cache
-def _shape(annotation: Any) -> tuple[Any, Any]:
-    """Returns a type without its `| None`, and the origin of that, such as `list` for `list[str]`."""
-    if get_origin(annotation) in {Union, types.UnionType}:
-        annotation = next(arg for arg in get_args(annotation) if arg is not types.NoneType)
-    return annotation, get_origin(annotation)
-
-
 def _scalar(value: Any, annotation: Any, shown: str) -> Any:
-    if annotation is bool:
-        if isinstance(value, bool):
-            return value
-    elif annotation is int:
-        if isinstance(value, int) and not isinstance(value, bool):
-            if value.bit_length() > _INT_BITS:
-                raise GoDecodeError(
-                    f"json: cannot unmarshal number {value} into Go struct field {shown} "
-                    "of type int"
-                )
-            return value
-        if isinstance(value, float):
+    """Converts a scalar, or reports a list or map in the wrong place."""
+    is_number = type(value) in (int, float)
+    if is_number and annotation is float:
+        return float(value)
+    if is_number and annotation in _RANGES:
+        if isinstance(value, float) or value not in _RANGES[annotation]:
             raise GoDecodeError(
-                f"json: cannot unmarshal number {value} into Go struct field {shown} of type int"
+                f"json: cannot unmarshal number {value} into Go struct field {shown}"
+                f" of type {_go_type(annotation)}"
             )
-    elif annotation is float:
-        if isinstance(value, (int, float)) and not isinstance(value, bool):
-            return float(value)
-    elif isinstance(value, annotation):
-        return value
-    raise _mismatch(value, shown, _go_type(annotation))
-
-
-def _unsigned(value: Any, shown: str) -> int:
-    if value is None:
-        return 0
-    if isinstance(value, bool) or not isinstance(value, (int, float)):
-        raise _mismatch(value, shown, "uint64")
-    if isinstance(value, float) or not 0 <= value < 1 << 64:
-        raise GoDecodeError(
-            f"json: cannot unmarshal number {value} into Go struct field {shown} of type uint64"
-        )
+    elif type(value) is not annotation:
+        raise type_mismatch(value, shown, _go_type(annotation))
     return value
 
 
@@ -230,14 +193,7 @@ def _go_type(annotation: Any) -> str:
         return "interface {}"
     if isinstance(annotation, type) and issubclass(annotation, msgspec.Struct):
         return f"structs.{annotation.__name__}"
-    return {str: "string", int: "int", bool: "bool", float: "float64"}.get(annotation, "value")
-
-
-def _mismatch(value: Any, shown: str, wanted: str) -> GoDecodeError:
-    kinds = {bool: "bool", int: "number", float: "number", str: "string", list: "array"}
-    kind = kinds.get(type(value), "object")
-    where = f"Go struct field {shown}" if shown else "Go value"
-    return GoDecodeError(f"json: cannot unmarshal {kind} into {where} of type {wanted}")
+    return _GO_TYPES.get(annotation, "value")
 
 
 def decode_service_definition(value: Any) -> ServiceDefinition:
@@ -245,7 +201,7 @@ def decode_service_definition(value: Any) -> ServiceDefinition:
     if value is None:
         value = {}
     if not isinstance(value, dict):
-        raise _mismatch(value, "", "structs.ServiceDefinition")
+        raise type_mismatch(value, "", "structs.ServiceDefinition")
     kwargs: dict[str, Any] = {}
     checks: list[CheckType] = []
     token = ""

@@ -15,13 +15,10 @@ from msgspec import Raw
 
 from proconsul.domain.base import bytes_of, decode, encode, is_byte_field, is_nil
 from proconsul.domain.definitions import ServiceBody
-from proconsul.domain.fields import declared_fields
+from proconsul.domain.fields import BYTE_FIELDS, declared_fields
 from proconsul.domain.validate import free_form_problem
 from proconsul.util.errors import WireError
 from proconsul.wire.gotime import is_time
-
-_BYTES = frozenset({"raw_value", "raw_hash"})
-"""All other fields whose names begin with `raw_` are times."""
 
 
 def check_loose_fields(struct: msgspec.Struct, path: str = "") -> None:
@@ -37,7 +34,7 @@ def check_loose_fields(struct: msgspec.Struct, path: str = "") -> None:
         elif isinstance(value, list):
             for at, row in enumerate(value):
                 check_loose_fields(row, f"{path}{key}[{at}].")
-        elif value and (problem := (free_form_problem(value, path + key))):
+        elif value and (problem := free_form_problem(value, path + key)):
             raise WireError(problem)
         elif name == "sidecar_service":
             connect = decode(encode(value), ServiceBody).connect
@@ -48,7 +45,7 @@ def check_loose_fields(struct: msgspec.Struct, path: str = "") -> None:
 def _check_raw(name: str, value: Raw, path: str) -> None:
     if not is_byte_field(value):
         raise WireError(f"{path} must be bytes")
-    if name not in _BYTES and not is_nil(value) and not is_time(bytes_of(value)):
+    if name not in BYTE_FIELDS and not is_nil(value) and not is_time(bytes_of(value)):
         raise WireError(f"{path}: not a Go time")
 
 

@@ -7,10 +7,12 @@ gossip.
 from __future__ import annotations
 
 from enum import IntEnum
+from typing import Annotated
 
 from msgspec import Raw
 
 from proconsul.domain.base import NIL, GoStruct, Int64, Uint64
+from proconsul.domain.fields import Tag
 from proconsul.domain.json_view import DurationString
 from proconsul.domain.options import QueryMeta, QueryOptions, WriteRequest
 
@@ -116,16 +118,16 @@ class KeyringRequest(QueryOptions, frozen=True, gc=False):
 
 
 class KeyringResponse(GoStruct, frozen=True, gc=False):
-    """The answer of one pool. `keys` counts the nodes that have each key (base64)."""
+    """The response of one pool. `keys` counts the nodes that have each key (base64)."""
 
     wan: bool = False
     datacenter: str = ""
     segment: str = ""
-    messages: dict[str, str] | None = None
+    messages: Annotated[dict[str, str] | None, Tag.OMIT_EMPTY] = None
     keys: dict[str, int] | None = None
     primary_keys: dict[str, int] | None = None
     num_nodes: Int64 = 0
-    error: str = ""
+    error: Annotated[str, Tag.OMIT_EMPTY] = ""
 
 
 class KeyringResponses(QueryMeta, frozen=True, gc=False):

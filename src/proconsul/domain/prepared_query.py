@@ -20,7 +20,7 @@ NAME_PREFIX_MATCH = "name_prefix_match"
 CREATE, UPDATE, DELETE = "create", "update", "delete"
 
 SESSION_BYTES_MAX = 4 << 20
-"""The limit for one session's unnamed queries. They are limited because storing them needs no rights."""
+"""The limit for one session's unnamed queries. Storing them needs no permissions."""
 UNNAMED_BYTES_MAX = 32 << 20
 """The limit for the unnamed queries of all sessions together."""
 _FAILOVERS_MAX = 1024

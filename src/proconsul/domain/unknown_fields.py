@@ -33,7 +33,7 @@ from typing import (
 import msgpack
 import msgspec
 
-from proconsul.domain.base import GoStruct, encode, non_optional
+from proconsul.domain.base import GoStruct, encode, non_optional, wire_fields
 from proconsul.domain.decoding import decode_large
 from proconsul.domain.fields import declared_fields
 from proconsul.wire.msgpack import pack, unpack_large, unpack_text
@@ -93,12 +93,14 @@ def _missing(tree: Any, type_: Any) -> Any:
     """Returns the parts of `tree` for which `type_` has no field; None if there are none."""
     if not tree or not isinstance(tree, (dict, list)):
         return None
-    if (fields := _field_types(type_)) is not None:
+    type_ = non_optional(type_)
+    if isinstance(type_, type) and issubclass(type_, GoStruct):
+        fields = wire_fields(type_)
         found = {
-            key: _missing(value, fields[key]) if key in fields else value
+            key: _missing(value, fields[key].type) if key in fields else value
             for key, value in tree.items()  # type: ignore[union-attr]  # it was decoded as this struct
         }
-    elif not (arguments := get_args(non_optional(type_))):
+    elif not (arguments := get_args(type_)):
         return None
     elif isinstance(tree, list):
         items = [_missing(item, arguments[0]) for item in tree]
@@ -106,15 +108,6 @@ def _missing(tree: Any, type_: Any) -> Any:
     else:
         found = {key: _missing(value, arguments[1]) for key, value in tree.items()}
     return {key: value for key, value in found.items() if value is not None} or None
-
-
-@cache
-def _field_types(type_: Any) -> dict[bytes, Any] | None:
-    """Returns the types of a struct's fields by their names on the wire; None if `type_` is not a struct."""
-    wanted = non_optional(type_)
-    if not (isinstance(wanted, type) and issubclass(wanted, GoStruct)):
-        return None
-    return {field.encode_name.encode(): field.type for field in declared_fields(wanted)}
 
 
 def _merged(known: Any, unknown: Any) -> Any:

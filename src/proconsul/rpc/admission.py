@@ -74,10 +74,8 @@ class Admission:
         """
         self._acls = acls
         self._cached_authorizer, self._resolve_authorizer = cached_authorizer, resolve_authorizer
-        self._memory, self._waiting = (
-            ByteBudget[Hashable](REQUESTS_BYTES_MAX),
-            ByteBudget[Hashable](WAITING_BYTES_MAX),
-        )
+        self._memory = ByteBudget[Hashable](REQUESTS_BYTES_MAX)
+        self._waiting = ByteBudget[Hashable](WAITING_BYTES_MAX)
         self._unidentified = ByteBudget[Hashable](UNIDENTIFIED_BYTES_MAX)
 
     async def admit(

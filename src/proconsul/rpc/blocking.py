@@ -17,6 +17,7 @@ from typing import Protocol, TypeVar
 from msgspec import Struct
 
 from proconsul.runtime.scheduler import checkpoint
+from proconsul.runtime.time_limit import wait_for_event
 from proconsul.util import defaults
 from proconsul.util.clock import Rng
 
@@ -110,10 +111,7 @@ async def next_change(watches: Sequence[Watchable], timeout_s: float | None = No
     for watch in watches:
         watch.add(changed.set)
     try:
-        async with asyncio.timeout(timeout_s):
-            await changed.wait()
-    except TimeoutError:
-        return
+        await wait_for_event(changed, timeout_s)
     finally:
         for watch in watches:
             watch.cancel(changed.set)

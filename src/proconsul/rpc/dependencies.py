@@ -61,7 +61,7 @@ class Dependencies:
         self.method, self.request, self.authorizer = method, request, authorizer
 
 
-_current: ContextVar[Dependencies | None] = ContextVar("grounds", default=None)
+_current: ContextVar[Dependencies | None] = ContextVar("dependencies", default=None)
 
 
 def current() -> Dependencies | None:

@@ -167,10 +167,8 @@ class Forwarder:
         self._metrics, self._rng = metrics, rng
         self._cross_dc = CrossDatacenter(server, metrics)
         self._encoder = Encoder(CACHE_S)
-        self._batcher, self._forwarded_queries = (
-            ReadBatcher(),
-            ByteBudget[Hashable](config.queries_max),
-        )
+        self._batcher = ReadBatcher()
+        self._forwarded_queries = ByteBudget[Hashable](config.queries_max)
         self._admission = Admission(
             self._known_authorizer, server.resolve_token_later, acls=config.acls
         )
@@ -460,9 +458,8 @@ class Forwarder:
         """Forwards a blocking query of the current client. Raises `BusyError` if too many wait already."""
         # The address counts even without a token, because all agents watch the CA's roots without one.
         owner = client.get(), source[0] if source else ""
-        budget = (
-            self._forwarded_queries
-        )  # it counts queries, and no owner gets more than remain free
+        # The budget counts queries, and no owner gets more than remain free.
+        budget = self._forwarded_queries
         if budget.held(owner) >= budget.limit - budget.total or not budget.try_add(owner, 1):
             raise BusyError(BUSY)
         try:

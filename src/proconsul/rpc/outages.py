@@ -10,8 +10,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager
+from typing import Any
 
 from proconsul.rpc.dialer import Destination, HopError
 from proconsul.rpc.errors import TransportError
@@ -31,7 +32,7 @@ SERVERS_MAX = 3
 PROBED_MAX = 256
 """How many datacenters are probed concurrently. Gossip may report thousands of invented ones as failed."""
 
-PingDestination = Callable[[Destination, float], Awaitable[bool]]
+PingDestination = Callable[[Destination, float], Coroutine[Any, Any, bool]]
 """Returns True if the server answers before the deadline (event loop's clock)."""
 
 
@@ -125,7 +126,7 @@ class Outages:
         """
         deadline = asyncio.get_running_loop().time() + PROBE_S
         async with TaskScope("probes") as scope:
-            pings = [scope.spawn(to.node, self._probe_server(to, deadline)) for to in servers]
+            pings = [scope.spawn(to.node, self._ping(to, deadline)) for to in servers]
             if all_of_them:
                 answers = [await ping for ping in pings]
                 if any(answers):
@@ -136,9 +137,6 @@ class Outages:
                 if await ping:
                     return True
         return False
-
-    async def _probe_server(self, to: Destination, deadline: float) -> bool:
-        return await self._ping(to, deadline)
 
 
 def _skipped(datacenter: str, error: Exception) -> ProconsulError:

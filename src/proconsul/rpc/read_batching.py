@@ -51,13 +51,11 @@ class ReadBatcher:
         try:
             earlier = self._in_flight.get(key)
             if earlier is not None and not earlier.done():
-                await self._gather(key, others, earlier)
+                await self._collect_batch(key, others, earlier)
             self._in_flight[key] = over
             response = await send()
             return response
-        except (
-            BusyError
-        ):  # the sender's client has no capacity for the response, but the others may have
+        except BusyError:  # it concerns only the sender's client, so the others try again
             raise
         except (ProconsulError, TimeoutError) as error:
             failure = error
@@ -70,7 +68,7 @@ class ReadBatcher:
                 # One loop iteration later, so that the next request is on its way before they continue.
                 loop.call_soon(_settle, others, response, failure)
 
-    async def _gather(
+    async def _collect_batch(
         self,
         key: ReadKey,
         others: list[asyncio.Future[bytes | None]],

@@ -79,7 +79,7 @@ class TimeLimit:
             self._task.cancel()
 
 
-async def wait_for_event(event: asyncio.Event, timeout_s: float) -> bool:
+async def wait_for_event(event: asyncio.Event, timeout_s: float | None) -> bool:
     """Returns True when the event is set, or False after `timeout_s`."""
     try:
         async with asyncio.timeout(timeout_s):

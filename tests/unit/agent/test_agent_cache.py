@@ -225,7 +225,7 @@ def test_a_response_that_nobody_asks_for_is_refreshed_a_few_times_only() -> None
         for _ in range(10):
             await pass_iterations()
             servers.change()
-        assert len(servers.calls) == 1 + cache_module.UNASKED_MAX
+        assert len(servers.calls) == 1 + cache_module.UNREAD_UPDATES_MAX
         assert len(cache) == 0
 
     run(test)

@@ -26,6 +26,7 @@ from proconsul.domain.catalog import Node
 from proconsul.domain.options import NodeSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
+from proconsul.runtime.time_limit import wait_for_event
 from proconsul.util.clock import Rng
 from proconsul.util.errors import ProconsulError
 
@@ -97,7 +98,7 @@ class AntiEntropy:
             while True:
                 wait_until = await self._synchronise()
                 deferred = self._state.flush_deferred(clock())
-                await self._sleep_until(min(wait_until, deferred or wait_until))
+                await wait_for_event(self._wake, min(wait_until, deferred or wait_until) - clock())
                 self._state.flush_deferred(clock())
         finally:
             unsubscribe()
@@ -162,13 +163,6 @@ class AntiEntropy:
         if full:
             self._unknown_token_s *= 2
         return due
-
-    async def _sleep_until(self, deadline: float) -> None:
-        try:
-            async with asyncio.timeout_at(deadline):
-                await self._wake.wait()
-        except TimeoutError:
-            return
 
     async def _compare_if_allowed(self) -> ProconsulError | None:
         """Compare, or return why the servers do not let the agent's token read the catalog.

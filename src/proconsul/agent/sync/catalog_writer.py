@@ -12,7 +12,7 @@ from msgspec import Struct, field
 
 from proconsul.agent.config import AgentSettings
 from proconsul.agent.local_state import CheckEntry, LocalState, ServiceEntry
-from proconsul.agent.sync.refusals import is_blocked, missing_right
+from proconsul.agent.sync.refusals import is_blocked, missing_permission
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain import errors
 from proconsul.domain.base import encode
@@ -77,7 +77,7 @@ class CatalogWriter:
             log.warning(
                 "Node info update blocked by ACLs: node=%s (%s)",
                 self.node.node,
-                missing_right(error, token, "acl.tokens.agent", "node:write"),
+                missing_permission(error, token, "acl.tokens.agent", "node:write"),
             )
             self._postpone(error)
         else:
@@ -99,7 +99,7 @@ class CatalogWriter:
         )
 
     async def _register(self, request: RegisterRequest) -> None:
-        """Register a service or check. Its token need not have the right to change the node's own row,
+        """Register a service or check. Its token need not have permission to change the node's own row,
         which is then sent with the agent's token."""
         try:
             await self._caller(methods.CATALOG_REGISTER, request)
@@ -137,7 +137,9 @@ class CatalogWriter:
             log.warning(
                 "Service registration blocked by ACLs: service=%s (%s)",
                 service.id,
-                missing_right(error, token, "the token it is registered with", "service:write"),
+                missing_permission(
+                    error, token, "the token it is registered with", "service:write"
+                ),
             )
             self._postpone(error, entry, *sent)
             return
@@ -178,11 +180,11 @@ class CatalogWriter:
         except ProconsulError as error:
             if not is_blocked(error):
                 raise
-            right = f"{'service' if check.service_id else 'node'}:write"
+            needed = f"{'service' if check.service_id else 'node'}:write"
             log.warning(
                 "Check registration blocked by ACLs: check=%s (%s)",
                 check.check_id,
-                missing_right(error, token, "the token it is registered with", right),
+                missing_permission(error, token, "the token it is registered with", needed),
             )
             self._postpone(error, entry)
             return
@@ -234,7 +236,9 @@ class CatalogWriter:
         log.warning(
             "Deregistration blocked by ACLs: %s (%s; node:write for acl.tokens.agent would do, too)",
             f"service={service_id}" if service_id else f"check={check_id}",
-            missing_right(denials[-1], own, "the token it was registered with", "service:write"),
+            missing_permission(
+                denials[-1], own, "the token it was registered with", "service:write"
+            ),
         )
         self._postpone(denials[-1], entry)
         return False

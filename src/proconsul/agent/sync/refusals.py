@@ -22,12 +22,12 @@ def is_refusal(error: Exception) -> bool:
     return answered and not passing and not isinstance(error, errors.NoServersError)
 
 
-def missing_right(error: ProconsulError, token: str, whose: str, right: str) -> str:
-    """Says for the log what is missing: any token, a token that exists, or a right."""
+def missing_permission(error: ProconsulError, token: str, whose: str, permission: str) -> str:
+    """Says for the log what is missing: any token, a token that exists, or a permission."""
     if not token:
-        return f"no token: {whose} or acl.tokens.default needs {right}"
+        return f"no token: {whose} or acl.tokens.default needs {permission}"
     if errors.ACL_NOT_FOUND in str(error):
         return f"{whose} does not exist, not yet or not any more"
     if "mesh:write" in str(error):
         return f"{whose} lacks mesh:write, which a mesh gateway with this name needs"
-    return f"{whose} lacks {right}"
+    return f"{whose} lacks {permission}"

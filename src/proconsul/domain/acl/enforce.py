@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Annotated
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import GoStruct
 from proconsul.domain.errors import DomainError
+from proconsul.domain.fields import Tag
 from proconsul.domain.options import QueryOptions
 from proconsul.util.goquote import go_quote
 
@@ -23,7 +25,7 @@ class ACLAuthorizationResponse(GoStruct, frozen=True, gc=False):
     """The request and its response."""
 
     resource: str = ""
-    segment: str = ""
+    segment: Annotated[str, Tag.OMIT_EMPTY] = ""
     access: str = ""
     allow: bool = False
 

@@ -284,7 +284,7 @@ class ServiceConfigResponse(_Response, frozen=True, gc=False):
         body = _ServiceConfigBody(
             **{name: getattr(self, name) for name in _ServiceConfigBody.__struct_fields__}
         )
-        return bytes(raw_bytes(encode(body)))
+        return _as_byte_field([encode(body)])
 
     @classmethod
     @override

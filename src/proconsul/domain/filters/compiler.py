@@ -151,9 +151,7 @@ def _selected(at: Fields, selector: tuple[str, ...], operator: Operator, leaf: T
             get = attrgetter(attribute)
             return lambda value, meter: inner(get(value), meter) if value else missing
         case _:
-            raise AssertionError(
-                at
-            )  # impossible, because `_leaf` has already followed the selector
+            raise AssertionError(at)  # `_leaf` has already followed the selector
 
 
 def _in_any(inner: Test) -> Test:

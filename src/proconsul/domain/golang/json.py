@@ -6,6 +6,7 @@ decides which fields are omitted, null or empty (`domain.json_view`).
 
 from __future__ import annotations
 
+from decimal import Decimal
 from typing import Any
 
 import msgspec
@@ -65,19 +66,12 @@ def number(value: float) -> int | float | Raw:
     if size < 1e21 and value.is_integer():
         return int(value)
     if 1e-6 <= size < 1e-3:  # where Python's shortest form would have an exponent
-        digits = f"{value:.{_decimals(value)}f}"
-        return Raw(digits.encode())
+        return Raw(f"{Decimal(repr(value)):f}".encode())
     if size < 1e-6 or size >= 1e21:
         mantissa, _, exponent = repr(value).partition("e")
         sign = exponent[0] if exponent[0] in "+-" else "+"
         return Raw(f"{mantissa}e{sign}{exponent.lstrip('+-').lstrip('0').rjust(1, '0')}".encode())
     return value
-
-
-def _decimals(value: float) -> int:
-    mantissa, _, exponent = f"{value!r}".partition("e")
-    fraction = len(mantissa.partition(".")[2]) if "." in mantissa else 0
-    return fraction - int(exponent or 0)
 
 
 def free_form(value: Any, depth: int = 0) -> Any:

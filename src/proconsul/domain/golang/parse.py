@@ -7,12 +7,15 @@ from __future__ import annotations
 
 import json
 import re
-from typing import Any, NoReturn
+from typing import Any, NoReturn, TypeVar
 
 import msgspec
 
 from proconsul.util.errors import ProconsulError
+from proconsul.util.goquote import go_quote
 from proconsul.util.nesting import MAP_VALUES_MIN, VALUES_MAX, nesting_of
+
+T = TypeVar("T")
 
 NESTING_MAX = 32
 """The limit for nested lists and maps. Data in the log must be readable on every server, however deep its
@@ -36,9 +39,8 @@ def parse_json(body: bytes) -> Any:
     try:
         value = _DECODER.decode(body)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        if (
-            "truncated" in str(error) and b"\\u" not in body
-        ):  # msgspec says so of lone surrogates, too
+        # msgspec reports lone surrogates as truncated input, too.
+        if "truncated" in str(error) and b"\\u" not in body:
             raise GoDecodeError("unexpected EOF") from None
         value = _parse_leniently(body.decode("utf-8", "replace").lstrip(" \t\r\n"))
     if body.count(b"{") + body.count(b"[") > NESTING_MAX or len(body) > VALUES_MAX:
@@ -48,6 +50,31 @@ def parse_json(body: bytes) -> Any:
         if nesting.items > VALUES_MAX:
             raise GoDecodeError(f"the request expands to more than {VALUES_MAX} values")
     return value
+
+
+def parse_as(body: bytes, container: type[T], go_type: str) -> T:
+    """Parses a `dict` or a `list`, which errors call `go_type`. Null is empty. Raises `GoDecodeError`."""
+    value = parse_json(body)
+    if value is not None and not isinstance(value, container):
+        raise type_mismatch(value, "", go_type)
+    return value or container()
+
+
+def parse_fields(body: bytes, go_type: str, **fields: Any) -> list[Any]:
+    """Returns the values of a flat object, in the order of `fields`, which has their defaults.
+
+    The names in `fields` are in lower case. Raises `GoDecodeError`, also for any other field.
+    """
+    for name, item in parse_as(body, dict, go_type).items():
+        if (default := fields.get(name.lower())) is None:
+            raise GoDecodeError(f"json: unknown field {go_quote(name)}")
+        if type(item) is type(default):
+            fields[name.lower()] = item
+        elif item is not None:
+            wanted = {str: "string", int: "uint8", bool: "bool"}[type(default)]
+            field = f"{go_type.partition('.')[2]}.{name[0].upper()}{name[1:]}"
+            raise type_mismatch(item, field, wanted)
+    return list(fields.values())
 
 
 def estimate_values(body: bytes) -> int:
@@ -102,7 +129,9 @@ def with_floats(value: Any) -> Any:
         ) from None
 
 
-def kind_of(value: Any) -> str:
-    """Returns the name that Go's JSON decoder has for the type of a value."""
+def type_mismatch(value: Any, field: str, go_type: str) -> GoDecodeError:
+    """Returns Go's error for a value of the wrong type. `field` is empty at the top level."""
     kinds = {bool: "bool", int: "number", float: "number", str: "string", list: "array"}
-    return kinds.get(type(value), "object")
+    kind = kinds.get(type(value), "object")
+    where = f"Go struct field {field}" if field else "Go value"
+    return GoDecodeError(f"json: cannot unmarshal {kind} into {where} of type {go_type}")

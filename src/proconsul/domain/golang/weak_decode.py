@@ -2,19 +2,18 @@
 
 Consul decodes config entries in this way, from HTTP, files and the command line. Upper and lower case in
 names are equal, and snake_case is accepted. A list with one item, such as a block in HCL, can replace the
-item. Texts are converted to numbers, and numbers to strings. The errors are mapstructure's.
+item. Strings are converted to numbers, and numbers to strings. The errors are mapstructure's.
 """
 
 from __future__ import annotations
 
-import types
 from decimal import Decimal
 from functools import cache
-from typing import Annotated, Any, TypeVar, Union, cast, get_args, get_origin
+from typing import Annotated, Any, TypeVar, cast, get_args, get_origin
 
 from msgspec import Struct, field
 
-from proconsul.domain.base import GoStruct, Int64
+from proconsul.domain.base import GoStruct, Int64, non_optional
 from proconsul.domain.fields import RAFT_INDEXES, Tag, declared_fields
 from proconsul.domain.golang.parse import is_unset
 from proconsul.util.errors import ProconsulError
@@ -110,10 +109,8 @@ def _shown(text: str) -> str:
 def _value(
     path: str, value: Any, annotation: Any, out: Decoded, depth: int, *, duration: bool = False
 ) -> Any:
+    annotation = non_optional(annotation)
     origin = get_origin(annotation)
-    if origin in {Union, types.UnionType}:
-        annotation = next(arg for arg in get_args(annotation) if arg is not type(None))
-        origin = get_origin(annotation)
     if origin is list:
         return _list(path, value, get_args(annotation)[0], out, depth)
     unsigned = origin is Annotated and annotation != Int64

@@ -116,9 +116,8 @@ class Parents:
             lookups.is_own = False
             return await known.names
         rows = await fetch()
-        if (
-            not rows and names_of == self._tags
-        ):  # clients may invent names, which must not displace others
+        # Clients may invent service names, which must not displace the indexes of others.
+        if not rows and names_of == self._tags:
             return set()
         if known is None or known.rows is not rows:
             until = 0.0 if lookups.is_own else self._clock() + ELSEWHERE_S

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 
-from proconsul.interfaces.dns.limited_log import LimitedLog
 from proconsul.interfaces.dns.lookups import MustWait
 from proconsul.interfaces.dns.settings import DnsSettings, Exchange
 from proconsul.util.address import host_port
@@ -24,11 +23,8 @@ _ANSWERS = frozenset({dns.NOERROR, dns.NXDOMAIN})
 class Recursion:
     """Asks the recursors in their order, and waits `recursor_timeout` for each."""
 
-    def __init__(
-        self, settings: DnsSettings, exchange: Exchange, rng: Rng, log: LimitedLog
-    ) -> None:
+    def __init__(self, settings: DnsSettings, exchange: Exchange, rng: Rng) -> None:
         self._settings, self._exchange, self._rng = settings, exchange, rng
-        self._log = log
 
     @property
     def is_available(self) -> bool:
@@ -49,7 +45,7 @@ class Recursion:
                 log.debug("recurse succeeded for question: recursor=%s", host_port(recursor))
                 return request[:2] + answer[2:]
             log.debug("recurse failed: recursor=%s rcode=%d", host_port(recursor), rcode)
-        self._log.error("all resolvers failed for question from client")
+        log.error("all resolvers failed for question from client")
         return None
 
     async def addresses(self, name: Name, *, now: bool) -> list[Record]:
@@ -64,7 +60,7 @@ class Recursion:
             answer = await self._exchange_with(request, question, recursor, tcp=False)
             if answer is not None and answer[3] & dns.RCODE_MASK in _ANSWERS:
                 return dns.decode(answer, _RECORDS_MAX).answer
-        self._log.error("all resolvers failed for name: name=%s", dns.text_of(name))
+        log.error("all resolvers failed for name: name=%s", dns.text_of(name))
         return []
 
     async def _exchange_with(
@@ -76,14 +72,12 @@ class Recursion:
             answer = await self._exchange(own_id + request[2:], recursor, tcp, timeout)
             message = dns.decode(answer, _RECORDS_MAX)
         except (OSError, TimeoutError, WireError) as error:
-            self._log.error("recurse failed: recursor=%s error=%s", host_port(recursor), error)
+            log.error("recurse failed: recursor=%s error=%s", host_port(recursor), error)
             return None
         asked = dns.lower(question.name), question.qtype, question.qclass
         if message.question is not None:
             name, qtype, qclass = message.question
             if (dns.lower(name), qtype, qclass) != asked:
-                self._log.error(
-                    "recurse failed: recursor=%s error=other question", host_port(recursor)
-                )
+                log.error("recurse failed: recursor=%s error=other question", host_port(recursor))
                 return None
         return answer

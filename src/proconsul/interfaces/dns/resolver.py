@@ -11,7 +11,6 @@ from collections.abc import Callable, Hashable
 from functools import partial
 from typing import NamedTuple
 
-from proconsul.agent.agent import Agent
 from proconsul.domain import catalog as c
 from proconsul.domain.prepared_query import InAnyOrder
 from proconsul.interfaces.dns import addresses
@@ -21,7 +20,6 @@ from proconsul.interfaces.dns.instances import (
     address_record,
     meta_records,
 )
-from proconsul.interfaces.dns.limited_log import LimitedLog
 from proconsul.interfaces.dns.lookups import Lookups, MustWait, rcode_of
 from proconsul.interfaces.dns.parents import Parents
 from proconsul.interfaces.dns.preparation import Preparation, Prepared
@@ -99,17 +97,10 @@ class ZoneResolver:
     """
 
     def __init__(
-        self,
-        agent: Agent,
-        settings: DnsSettings,
-        recursion: Recursion,
-        rng: Rng,
-        unix_s: Callable[[], float],
-        log: LimitedLog,
+        self, settings: DnsSettings, recursion: Recursion, rng: Rng, unix_s: Callable[[], float]
     ) -> None:
-        self.settings, self._log = settings, log
+        self.settings = settings
         self._recursion, self._rng, self._unix_s = recursion, rng, unix_s
-        self._agent = agent
         self._reverse_names = ReverseNames(settings)
         self._parents = Parents(settings, time.monotonic)
         self._preparation = Preparation(only_passing=settings.only_passing)
@@ -344,7 +335,7 @@ class ZoneResolver:
             request.lookups.is_own = request.lookups.is_own and request.lookups.now
             return found
         if request.level < 1:
-            self._log.error(
+            log.error(
                 "Infinite recursion detected for name, won't perform any CNAME resolution: name=%s",
                 dns.text_of(alias),
             )
@@ -402,7 +393,7 @@ class ZoneResolver:
         try:
             out = await request.lookups.service(ServiceQuestion("consul", settings.datacenter))
         except (ProconsulError, TimeoutError) as error:
-            self._log.warning("Unable to get list of servers: error=%s", error)
+            log.warning("Unable to get list of servers: error=%s", error)
             return [], []
         rows = [
             row
@@ -410,14 +401,14 @@ class ZoneResolver:
             if addresses.is_healthy(row, only_passing=settings.only_passing)
         ]
         if not rows:
-            self._log.warning("no servers found")
+            log.warning("no servers found")
         reply.is_repeatable = len(rows) == 1
         rows = self._rng.sample(rows, min(len(rows), _CANDIDATES_MAX))
         records: list[Record] = []
         glue: list[Record] = []
         for row in rows:
             if _INVALID_NAME.search(row.node.node):
-                self._log.warning("Skipping invalid node for NS records: node=%s", row.node.node)
+                log.warning("Skipping invalid node for NS records: node=%s", row.node.node)
                 continue
             text = f"{row.node.node}.node.{row.node.datacenter}.{settings.domain_text}"
             name = dns.name_of(text.lower())
@@ -462,7 +453,7 @@ class ZoneResolver:
         return Record(domain, dns.SOA, settings.soa_min_ttl, (*names, times))
 
     def _fail(self, reply: DnsReply, error: Exception) -> None:
-        self._log.error("rpc error: error=%s", error)
+        log.error("rpc error: error=%s", error)
         self._nothing(reply, rcode_of(error))
         reply.is_repeatable = False
 

@@ -5,13 +5,13 @@ It follows miekg/dns's server and `ServeMux` with the handlers of `agent/dns.go`
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Coroutine, Hashable
 from typing import Any
 from weakref import WeakValueDictionary
 
 from proconsul.agent.agent import Agent
 from proconsul.interfaces.dns.answer_cache import AnswerCache, question_key
-from proconsul.interfaces.dns.limited_log import LimitedLog
 from proconsul.interfaces.dns.lookups import Calls, Lookups, MustWait
 from proconsul.interfaces.dns.recursion import Recursion
 from proconsul.interfaces.dns.reply import DnsReply
@@ -22,6 +22,8 @@ from proconsul.util.clock import Rng
 from proconsul.util.errors import WireError
 from proconsul.util.synchronous import WOULD_WAIT, run_synchronously
 from proconsul.wire import dns
+
+log = logging.getLogger("proconsul.dns")
 
 QUERY, NOTIFY = 0, 4
 _ADDITIONALS_MAX = 2
@@ -59,7 +61,6 @@ class DnsServer:
     ) -> None:
         self._agent, self._exchange, self._token = agent, exchange, token
         self._rng, self._clock, self._unix_s = rng, clock, unix_s
-        self._log = LimitedLog(clock)
         self._calls = Calls(agent)
         self._repeats = WeakValueDictionary[Hashable, _Repeats]()
         self.reconfigure(settings)
@@ -67,10 +68,8 @@ class DnsServer:
     def reconfigure(self, settings: DnsSettings) -> None:
         """Uses other settings from now on."""
         self._settings = settings
-        self._recursion = Recursion(settings, self._exchange, self._rng, self._log)
-        self._resolver = ZoneResolver(
-            self._agent, settings, self._recursion, self._rng, self._unix_s, self._log
-        )
+        self._recursion = Recursion(settings, self._exchange, self._rng)
+        self._resolver = ZoneResolver(settings, self._recursion, self._rng, self._unix_s)
         self._labels = (("node", settings.node_name),)
         self._cache = AnswerCache(self._agent, settings, self._token, self._rng, self._clock)
 
@@ -192,7 +191,7 @@ class DnsServer:
         try:
             return dns.encode(message.id, flags, reply.question, sections, compress=reply.compress)
         except WireError as error:
-            self._log.warning("failed to respond: error=%s", error)
+            log.warning("failed to respond: error=%s", error)
             return dns.encode(message.id, _reply_flags(message.flags, dns.SERVFAIL), reply.question)
 
     def _record_time(self, name: str, started: float) -> None:

@@ -53,24 +53,19 @@ HASH_WAIT_S_MAX = 10 * 60.0
 async def services(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/services"""
     found = await api.agent.access.services(api.token(req))
-    found = await _filtered(api, req, dict(found), NodeService)
+    found = await _filtered(req, dict(found), NodeService)
     return api.json(req, Rows(found, views.agent_service))
 
 
 async def checks(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/checks"""
     found = dict(await api.agent.access.checks(api.token(req)))
-    found = await _filtered(api, req, found, HealthCheck, lenient=True)
+    found = await _filtered(req, found, HealthCheck, lenient=True)
     return api.json(req, Rows(found, json_view))
 
 
 async def _filtered(
-    api: HttpApi,
-    req: ApiRequest,
-    found: dict[str, T],
-    row: type[T],
-    *,
-    lenient: bool = False,
+    req: ApiRequest, found: dict[str, T], row: type[T], *, lenient: bool = False
 ) -> dict[str, T]:
     """Returns the entries of `found` that match `?filter=`."""
     wanted = await load_filter(req.first("filter"), row, lenient=lenient)
@@ -126,7 +121,7 @@ def _definition(body: bytes) -> tuple[ServiceDefinition, list[str]]:
     if isinstance(value, dict):
         value, idle, _ = without_later_fields(value)
     definition = decode_service_definition(value)
-    if problem := (service_problem(definition)):
+    if problem := service_problem(definition):
         raise bad_request(problem)
     return definition, idle
 

@@ -9,7 +9,7 @@ import ipaddress
 import logging
 import time
 from collections.abc import Callable, Coroutine, Hashable, Mapping
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from msgspec import Struct
@@ -143,9 +143,8 @@ class HttpApi:
         policy = b"allow" if config.default_policy_allows else b"deny"
         self._head += b"X-Consul-Default-Acl-Policy: %b\r\n" % policy
         self._route_head = self._head + VARY_HEAD
-        self._timers: dict[tuple[str, str], str] = {}
 
-    # -- entry points of the driver
+    # -- entry points of the HTTP server
 
     def __call__(self, request: Request) -> HandlerResult:
         """Answers a request. Returns a coroutine only if something has to be waited for."""
@@ -311,11 +310,7 @@ class HttpApi:
     ) -> Response:
         """Renders a response from the agent's cache. Headers tell its age and whether it was a hit."""
         out, meta = await self.agent.cache.get(kind, request)
-        if _too_stale(request, out):
-            out = await self.agent.rpc(
-                kind.method, replace(request, allow_stale=False, max_stale_duration_ns=0)
-            )
-        response = render(out)
+        response = render(await self.within_max_stale(kind.method, request, out))
         head = f"Age: {meta.age_s:.0f}\r\nX-Cache: HIT\r\n" if meta.hit else "X-Cache: MISS\r\n"
         response.head += head.encode("ascii")
         return response
@@ -329,11 +324,16 @@ class HttpApi:
         heed_max_stale: bool,
     ) -> Response:
         out = await self.agent.rpc(method, request)
-        if heed_max_stale and _too_stale(request, out):
-            out = await self.agent.rpc(
-                method, replace(request, allow_stale=False, max_stale_duration_ns=0)
-            )
-        return render(out)
+        return render(await self.within_max_stale(method, request, out) if heed_max_stale else out)
+
+    async def within_max_stale(
+        self, method: Method[QueryT, ResponseT], request: QueryT, out: ResponseT
+    ) -> ResponseT:
+        """Returns `out`, or the leader's response if `out` is older than the request allows."""
+        if not _too_stale(request, out):
+            return out
+        fresh = replace(request, allow_stale=False, max_stale_duration_ns=0)
+        return await self.agent.rpc(method, fresh)
 
     @staticmethod
     def meta(out: Any, request: Any = None) -> bytes:
@@ -435,20 +435,12 @@ class HttpApi:
     def _finish(self, response: Response, request: Request, route: Route, started: float) -> bool:
         """Adds the general headers. Returns False if the body still has to be compressed."""
         response.head = self._route_head + response.head
-        timer = self._timers.get((request.method, route.pattern))
-        if timer is None:
-            timer = self._timer(request.method, route.pattern)
+        timer = _timer_name(request.method, route.pattern)
         self.agent.metrics.sample(timer, (time.perf_counter() - started) * 1000.0)
         encoding = request.header(b"accept-encoding")
         if encoding and response.stream is None and accepts_gzip(encoding):
             return self._compressor.compress_short(response)
         return True
-
-    def _timer(self, method: str, pattern: str) -> str:
-        parts = [part or "_" for part in pattern.split("/")[1:]]
-        timer = ".".join(("consul", "http", method, *parts))
-        self._timers[method, pattern] = timer
-        return timer
 
     @staticmethod
     def _failed(request: Request, error: Exception, route: Route) -> Response:
@@ -461,6 +453,12 @@ class HttpApi:
         if route.pattern in _QUERIES and request.method == "GET" and found is not error:
             head += FAILED_QUERY_HEAD
         return text_response(found.status, found.text, head)
+
+
+@cache
+def _timer_name(method: str, pattern: str) -> str:
+    parts = [part or "_" for part in pattern.split("/")[1:]]
+    return ".".join(("consul", "http", method, *parts))
 
 
 def _removes(method: str, path: str) -> bool:

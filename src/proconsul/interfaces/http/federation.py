@@ -18,6 +18,7 @@ from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
+from proconsul.interfaces.http.responses import meta_view
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 
@@ -37,14 +38,7 @@ def state(api: HttpApi, req: ApiRequest) -> HandlerResult:
     def render(out: FederationStateResponse) -> Response:
         if out.state is None:
             return Response(404)
-        view = {
-            "State": state_view(out.state),
-            "Index": out.index,
-            "LastContact": out.last_contact_ns,
-            "KnownLeader": out.known_leader,
-            "ConsistencyLevel": out.consistency_level,
-        }
-        return api.json(req, view, api.meta(out))
+        return api.json(req, {"State": state_view(out.state), **meta_view(out)}, api.meta(out))
 
     return api.query(methods.FEDERATION_STATE_GET, request, render, heed_max_stale=False)
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from proconsul.domain import intention as ixn
 from proconsul.domain import mesh_requests as m
 from proconsul.domain.errors import PERMISSION_DENIED
-from proconsul.domain.golang.parse import GoDecodeError, parse_json
+from proconsul.domain.golang.parse import GoDecodeError, parse_json, type_mismatch
 from proconsul.domain.json_decode import decode_struct
 from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest
@@ -23,7 +23,7 @@ from proconsul.rpc import methods
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
 
-_NOT_SET = frozenset({"hash", "createdat", "updatedat"})
+_NOT_SET = {"hash": ".Hash", "createdat": ".CreatedAt", "updatedat": ".UpdatedAt"}
 """Fields that a request may contain as text, but that have no effect."""
 _NOT_FOUND = "Intention not found"
 
@@ -60,15 +60,8 @@ def _decode(body: bytes) -> ixn.Intention:
     value = parse_json(body)
     if isinstance(value, dict):
         for key in [key for key in value if key.lower() in _NOT_SET]:
-            if not isinstance(value[key], str | None):
-                shown = next(
-                    n for n in ("Hash", "CreatedAt", "UpdatedAt") if n.lower() == key.lower()
-                )
-                kind = "object" if isinstance(value[key], dict) else "number"
-                raise GoDecodeError(
-                    f"json: cannot unmarshal {kind} into Go struct field .{shown} of type string"
-                )
-            del value[key]
+            if not isinstance(item := value.pop(key), str | None):
+                raise type_mismatch(item, _NOT_SET[key.lower()], "string")
     try:
         return ixn.without_later_fields(decode_struct(value, ixn.Intention))
     except ixn.InvalidIntentionError as error:
@@ -169,12 +162,13 @@ async def _find(
     out = await api.agent.rpc(methods.INTENTION_MATCH, request)
     wanted = (source.namespace, source.name, to.namespace, to.name)
     for row in (out.matches or [None])[0] or ():
-        names = (row.source_namespace, row.source_name)
-        if (
-            *names,
+        names = (
+            row.source_namespace,
+            row.source_name,
             row.destination_namespace,
             row.destination_name,
-        ) == wanted and not row.is_foreign:
+        )
+        if names == wanted and not row.is_foreign:
             return row
     return None
 

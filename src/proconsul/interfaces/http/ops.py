@@ -6,13 +6,17 @@ import asyncio
 import base64
 import re
 import uuid
+from functools import partial
 from typing import Any
 
 from proconsul.agent.events import VERSION_MAX, FiredEvent, ReceivedEvent, check_event, encode_event
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.definitions import multierror
 from proconsul.domain.errors import ACL_NOT_FOUND, DomainError
-from proconsul.domain.golang.parse import GoDecodeError, kind_of, parse_json
+from proconsul.domain.golang.parse import (
+    parse_fields,
+)
+from proconsul.domain.json_view import json_view
 from proconsul.domain.operator import (
     EventFireRequest,
     KeyringRequest,
@@ -25,6 +29,7 @@ from proconsul.interfaces.http.options import wait_options
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
 from proconsul.net.http import Response
 from proconsul.rpc import methods
+from proconsul.runtime.time_limit import wait_for_event
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
 
@@ -32,7 +37,9 @@ KEYRING_METHODS = ("GET", "POST", "PUT", "DELETE")
 _OPERATIONS = {"GET": "list", "POST": "install", "PUT": "use", "DELETE": "remove"}
 RELAY_FACTOR_MAX = 5
 WAIT_S_MAX = 600.0
-_GO_TYPES = {str: "string", int: "uint8", bool: "bool"}
+_parse_keyring = partial(
+    parse_fields, go_type="agent.keyringArgs", key="", token="", relayfactor=0, localonly=False
+)
 _DIGITS = re.compile(r"[+-]?[0-9]{1,18}")
 
 
@@ -42,7 +49,7 @@ async def keyring(api: HttpApi, req: ApiRequest) -> Response:
     key, token, factor, local_only = ("", "", 0, False)
     if method != "GET":
         with decode_errors("Bad request: Request decode failed"):
-            key, token, factor, local_only = await api.decode(_arguments, req.request.body)
+            key, token, factor, local_only = await api.decode(_parse_keyring, req.request.body)
     if req.first("relay-factor"):
         factor = _relay_factor(req.first("relay-factor"))
     if raw := req.first("local-only"):
@@ -64,38 +71,14 @@ async def keyring(api: HttpApi, req: ApiRequest) -> Response:
         operation=_OPERATIONS[method],
         key=key,
         token=api.token(req) or token,
-        relay_factor=factor,
+        relay_factor=factor & 0xFF,
         local_only=local_only and method == "GET",
     )
     out = await api.agent.rpc(methods.INTERNAL_KEYRING_OPERATION, request)
     rows = out.responses or []
     if problem := _problems(rows):
         raise HttpError(500, problem)
-    return api.json(req, [_row(row) for row in rows]) if method == "GET" else Response()
-
-
-def _arguments(body: bytes) -> tuple[str, str, int, bool]:
-    """Returns the key, the token, the relay factor and whether the request is local only."""
-    value = parse_json(body)
-    if value is None:
-        value = {}
-    if not isinstance(value, dict):
-        raise GoDecodeError(
-            f"json: cannot unmarshal {kind_of(value)} into Go value of type agent.keyringArgs"
-        )
-    found: dict[str, Any] = {"key": "", "token": "", "relayfactor": 0, "localonly": False}
-    for name, item in value.items():
-        known = found.get(name.lower())
-        if known is None:
-            raise GoDecodeError(f'json: unknown field "{name}"')
-        if item is not None:
-            if type(item) is not type(known):
-                raise GoDecodeError(
-                    f"json: cannot unmarshal {kind_of(item)} into "
-                    f"Go struct field keyringArgs.{name} of type {_GO_TYPES[type(known)]}"
-                )
-            found[name.lower()] = item
-    return found["key"], found["token"], found["relayfactor"] & 0xFF, found["localonly"]
+    return api.json(req, [json_view(row) for row in rows]) if method == "GET" else Response()
 
 
 def _relay_factor(raw: str) -> int:
@@ -123,24 +106,6 @@ def _problems(rows: list[KeyringResponse]) -> str:
                 f"{node}: {message}" for node, message in sorted((row.messages or {}).items())
             ]
     return multierror(lines) if lines else ""
-
-
-def _row(row: KeyringResponse) -> dict[str, Any]:
-    view: dict[str, Any] = {
-        "WAN": row.wan,
-        "Datacenter": row.datacenter,
-        "Segment": row.segment,
-    }
-    if row.messages:
-        view["Messages"] = dict(sorted(row.messages.items()))
-    view["Keys"] = _sorted(row.keys)
-    view["PrimaryKeys"] = _sorted(row.primary_keys)
-    view["NumNodes"] = row.num_nodes
-    return view
-
-
-def _sorted(counts: dict[str, int] | None) -> dict[str, int] | None:
-    return None if counts is None else dict(sorted(counts.items()))
 
 
 async def event_fire(api: HttpApi, req: ApiRequest) -> Response:
@@ -184,24 +149,20 @@ async def event_list(api: HttpApi, req: ApiRequest) -> Response:
         may_read = (await api.agent.access.authorizer(api.token(req))).event_read
         changed = events.changed()
         found = [
-            heard
-            for heard in events.recent()
-            if (not name or heard.event.name == name) and may_read(heard.event.name)
+            received
+            for received in events.recent()
+            if (not name or received.event.name == name) and may_read(received.event.name)
         ]
         index = (found[-1].event.index or 1) if found else 1
-        if not seen or index != seen:
-            break
-        try:
-            async with asyncio.timeout_at(deadline):
-                await changed.wait()
-        except TimeoutError:
+        left_s = deadline - asyncio.get_running_loop().time()
+        if not seen or index != seen or not await wait_for_event(changed, left_s):
             break
     rows = Rows(found, _event)
     return api.json(req, rows, b"X-Consul-Index: %d\r\n" % index)
 
 
-def _event(heard: ReceivedEvent) -> dict[str, Any]:
-    event = heard.event
+def _event(received: ReceivedEvent) -> dict[str, Any]:
+    event = received.event
     payload = event.payload
     return {
         "ID": event.id,
@@ -211,5 +172,5 @@ def _event(heard: ReceivedEvent) -> dict[str, Any]:
         "ServiceFilter": event.service_filter,
         "TagFilter": event.tag_filter,
         "Version": event.version,
-        "LTime": heard.ltime,
+        "LTime": received.ltime,
     }

@@ -20,6 +20,7 @@ from proconsul.interfaces.http.errors import HttpError, decode_errors
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import consistency_of, query_options, query_source
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
+from proconsul.interfaces.http.responses import meta_view
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method, QueryT, ResultT
@@ -128,7 +129,7 @@ async def _execute(api: HttpApi, req: ApiRequest, name: str) -> Response:
             "DNS": {"TTL": out.dns.ttl},
             "Datacenter": out.datacenter,
             "Failovers": out.failovers,
-            **_meta_view(out, request),
+            **meta_view(out, consistency_of(request)),
         }
         return api.json(req, body, api.meta(out, request))
 
@@ -140,21 +141,17 @@ async def _execute(api: HttpApi, req: ApiRequest, name: str) -> Response:
 async def _explain(api: HttpApi, req: ApiRequest, name: str) -> Response:
     request = _request(api, req, name)
     out = await _query(api, methods.PREPARED_QUERY_EXPLAIN, request)
-    body = {"Query": json_view(out.query), **_meta_view(out, request)}
+    body = {"Query": json_view(out.query), **meta_view(out, consistency_of(request))}
     return api.json(req, body, api.meta(out, request))
 
 
 async def _query(api: HttpApi, method: Method[QueryT, ResultT], request: QueryT) -> ResultT:
     try:
-        out = await api.agent.rpc(method, request)
-        if request.allow_stale and 0 < request.max_stale_duration_ns < out.last_contact_ns:
-            fresh = replace(request, allow_stale=False, max_stale_duration_ns=0)
-            out = await api.agent.rpc(method, fresh)
+        return await api.within_max_stale(method, request, await api.agent.rpc(method, request))
     except ProconsulError as error:
         if QUERY_NOT_FOUND in str(error):
             raise HttpError(404, str(error)) from None
         raise
-    return out
 
 
 def _request(api: HttpApi, req: ApiRequest, name: str) -> q.PreparedQueryExecuteRequest:
@@ -175,12 +172,3 @@ def _request(api: HttpApi, req: ApiRequest, name: str) -> q.PreparedQueryExecute
         agent=QuerySource(datacenter=config.datacenter, node=config.node_name),
         **options,
     )
-
-
-def _meta_view(out: Any, request: Any) -> dict[str, Any]:
-    return {
-        "Index": out.index,
-        "LastContact": out.last_contact_ns,
-        "KnownLeader": out.known_leader,
-        "ConsistencyLevel": consistency_of(request),
-    }

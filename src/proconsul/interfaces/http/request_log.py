@@ -30,8 +30,6 @@ _LONG_DATACENTER = re.compile(rf"(?<=[?&;]dc=)[^&;]{{{SECRET_CHARS_MIN},}}", re.
 _SPACE = re.compile(r"[ \t\n\r]")
 SECRETS_MAX = 8
 """Each secret is searched for in the whole line. A URL with more of them is not shown at all."""
-ESCAPES_MAX = 512
-"""A URL with more escaped characters is not shown, since decoding thousands takes milliseconds."""
 URL_BYTES_MAX = 4096
 """A longer URL is not shown. Searching it for secrets would take milliseconds, and a cut could split one."""
 REASON_CHARS_MAX = 4096
@@ -79,8 +77,6 @@ def shown_url(target: bytes, secrets: Set[str] = frozenset()) -> str:
         return HIDDEN
     url, _, _ = target.partition(b"#")[0].decode("latin-1").partition(" ")
     path, mark, query = _LONG_DATACENTER.sub(HIDDEN, url).partition("?")
-    if url.count("%") > ESCAPES_MAX:
-        return HIDDEN
     found, path = set(secrets), _shown_path(path)
     if _SECRET_NAME.search(unquote_plus(query)) is None:
         return _without(found, path + mark + query)

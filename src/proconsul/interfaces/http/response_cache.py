@@ -194,11 +194,8 @@ class ResponseCache:
     def _store(self, data: bytes, family: _Family, result: Response) -> None:
         if result.status not in _STORED or result.close or result.stream is not None:
             return
-        dependencies, counted, head = (
-            family.dependencies,
-            family.counted,
-            without_contact(result.head),
-        )
+        dependencies, counted = family.dependencies, family.counted
+        head = without_contact(result.head)
         size = ENTRY_COST_BYTES + len(data) + len(result.body) + sum(map(len, result.chunks))
         if head is None or not dependencies.are_complete or size * ENTRY_FRACTION > self._bytes_max:
             return

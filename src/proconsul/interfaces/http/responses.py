@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+from urllib.parse import quote
 
 from proconsul.domain.options import QueryMeta
 from proconsul.interfaces.http.query import LIST_CHARS_MAX, ApiRequest
@@ -41,6 +42,16 @@ def meta_head(meta: QueryMeta, consistency: str = "") -> bytes:
         b"true" if meta.known_leader else b"false",
         last_contact_ms,
     )
+
+
+def meta_view(meta: QueryMeta, consistency: str = "") -> dict[str, object]:
+    """Returns the fields with which some responses repeat the X-Consul headers in their JSON."""
+    return {
+        "Index": meta.index,
+        "LastContact": meta.last_contact_ns,
+        "KnownLeader": meta.known_leader,
+        "ConsistencyLevel": consistency or meta.consistency_level,
+    }
 
 
 def contact_head(known_leader: bool, last_contact_ns: int) -> bytes:
@@ -95,7 +106,6 @@ def cache_key(req: ApiRequest) -> object:
 def redirect(path: str, query: bytes, request: Request) -> Response:
     """Returns a 301 to another path of this agent, in the form of Go's ServeMux."""
     from html import escape
-    from urllib.parse import quote
 
     location = quote(path.encode("utf-8", "surrogateescape"), safe="/$&+,:;=@!'()*~")
     if query:

@@ -25,7 +25,7 @@ from proconsul.interfaces.http import (
 )
 from proconsul.interfaces.http.acl import endpoints as acl
 from proconsul.interfaces.http.acl import legacy as acl_legacy
-from proconsul.interfaces.http.acl import permissions as acl_rights
+from proconsul.interfaces.http.acl import permissions as acl_permissions
 from proconsul.interfaces.http.acl import tokens as acl_tokens
 from proconsul.interfaces.http.api import Handler, HttpApi, Route
 from proconsul.interfaces.http.diagnostics import mesh_why, probes
@@ -79,7 +79,7 @@ ACL_ROUTES: tuple[RouteSpec, ...] = tuple(
         ("/v1/acl/auth-methods", ROWS, GET, acl.auth_methods),
         ("/v1/acl/auth-method", POINT, PUT, acl.no_logins),
         ("/v1/acl/auth-method/", POINT, ROW, acl.auth_method),
-        ("/v1/internal/acl/rights", ROWS, GET, acl_rights.rights),
+        ("/v1/internal/acl/rights", ROWS, GET, acl_permissions.permissions),
         ("/v1/internal/acl/authorize", ROWS, POST, acl_tokens.authorize),
     )
 )

@@ -14,7 +14,7 @@ from proconsul.domain.base import GoStruct, Uint64, raw_bytes
 from proconsul.domain.catalog import HealthCheck, Node, NodeService, Weights
 from proconsul.domain.errors import OutcomeUnknownError
 from proconsul.domain.fields import Tag, tagged
-from proconsul.domain.golang.parse import GoDecodeError, kind_of, parse_json
+from proconsul.domain.golang.parse import GoDecodeError, parse_as
 from proconsul.domain.json_decode import decode_struct
 from proconsul.domain.json_view import json_view
 from proconsul.domain.kv import DirEntry
@@ -38,6 +38,7 @@ from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.kv import entry_view
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
+from proconsul.interfaces.http.responses import contact_head, meta_view
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.runtime.clients import BusyError
@@ -98,15 +99,9 @@ async def txn(api: HttpApi, req: ApiRequest) -> Response:
             raise OutcomeUnknownError(str(error)) from error
     read = TxnReadRequest(ops=ops, **query_options(req, api.config))
     found = await api.agent.rpc(methods.TXN_READ, read)
-    view = _view(found) | {
-        "Index": found.index,
-        "LastContact": found.last_contact_ns,
-        "KnownLeader": found.known_leader,
-        "ConsistencyLevel": found.consistency_level,
-    }
-    known, contact_ms = found.known_leader, max(found.last_contact_ns, 0) // 1_000_000
-    head = f"X-Consul-Knownleader: {str(known).lower()}\r\nX-Consul-Lastcontact: {contact_ms}\r\n"
-    return api.json(req, view, head.encode(), status=409 if found.errors else 200)
+    view = _view(found) | meta_view(found)
+    head = contact_head(found.known_leader, found.last_contact_ns)
+    return api.json(req, view, head, status=409 if found.errors else 200)
 
 
 async def _operations(api: HttpApi, req: ApiRequest) -> tuple[list[TxnOp] | None, int]:
@@ -128,16 +123,12 @@ async def _operations(api: HttpApi, req: ApiRequest) -> tuple[list[TxnOp] | None
 
 
 def _decode(api: HttpApi, body: bytes) -> list[TxnOp]:
-    given = parse_json(body)
-    if given is not None and not isinstance(given, list):
-        raise GoDecodeError(
-            f"json: cannot unmarshal {kind_of(given)} into Go value of type api.TxnOps"
-        )
-    if given and len(given) > TXN_OPS_MAX:
+    given = parse_as(body, list, "api.TxnOps")
+    if len(given) > TXN_OPS_MAX:
         raise HttpError(
             413, f"Transaction contains too many operations ({len(given)} > {TXN_OPS_MAX})"
         )
-    decoded = [decode_struct(item, ApiTxnOp) for item in given or ()]
+    decoded = [decode_struct(item, ApiTxnOp) for item in given]
     ops = [_operation(api, item) for item in decoded]
     return [op for op in ops if op is not None]
 

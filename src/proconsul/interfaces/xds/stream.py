@@ -30,6 +30,7 @@ from proconsul.interfaces.xds.subscriptions import (
 from proconsul.runtime.clients import client
 from proconsul.runtime.scheduler import FairSemaphore, checkpoint
 from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.time_limit import wait_for_event
 from proconsul.runtime.workers import compute
 from proconsul.util.errors import WireError
 
@@ -215,8 +216,6 @@ class XdsStream:
             self._finish(grpc.StatusCode.NOT_FOUND, str(error))
         except ProxyDeniedError as error:
             self._finish(grpc.StatusCode.PERMISSION_DENIED, str(error))
-        except asyncio.CancelledError:
-            raise
         except Exception as error:
             log.exception("configuration of proxy %s failed", self._proxy_id)
             self._finish(grpc.StatusCode.INTERNAL, f"{type(error).__name__}: {error}")
@@ -233,12 +232,8 @@ class XdsStream:
                     response.type_url,
                 )  # fmt: skip
                 await self._write(response)
-            if (deadline := self._subscriptions.get_timer()) is None:
-                await self._wake.wait()
-                continue
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout_at(deadline):
-                    await self._wake.wait()
+            deadline = self._subscriptions.get_timer()
+            await wait_for_event(self._wake, None if deadline is None else deadline - clock())
 
     async def _write(self, response: DeltaResponse) -> None:
         if sum(len(resource.body) for resource in response.resources) > LARGE_MESSAGE_BYTES:

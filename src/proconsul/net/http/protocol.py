@@ -112,7 +112,7 @@ class HttpConnection(asyncio.Protocol):
 
     @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._incoming = Incoming(self._server, self._kept)
+        self._incoming = Incoming(self._server, self._spool_written)
         # uvloop's transports are not subclasses of asyncio's.
         self._outgoing.opened(cast(asyncio.Transport, transport))
         name = transport.get_extra_info("peername")
@@ -310,7 +310,7 @@ class HttpConnection(asyncio.Protocol):
                 incoming.expects = False
                 self._outgoing.write(b"HTTP/1.1 100 Continue\r\n\r\n")
 
-    def _kept(self, error: OSError | None) -> None:
+    def _spool_written(self, error: OSError | None) -> None:
         """Continues after a part of a body was written to its file, or could not be."""
         if self._closing:
             return
@@ -342,7 +342,7 @@ class HttpConnection(asyncio.Protocol):
             transport.resume_reading()
             self._server.scheduler.spend(LARGE_READ_S)
 
-    # -- answers
+    # -- responses
 
     def _dispatch(self, request: Request) -> None:
         try:

@@ -22,6 +22,7 @@ from proconsul.net.http.tls_listener import TlsListener
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scheduler import running_scheduler
 from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.time_limit import wait_for_event
 from proconsul.telemetry.metrics import Metrics
 
 log = logging.getLogger("proconsul.http")
@@ -151,19 +152,13 @@ class HttpServer:
         for connection in list(self._connections):
             connection.shut(cancel=False)
         if self._connections and grace_s > 0:
-            try:
-                await asyncio.wait_for(self._idle.wait(), grace_s)
-            except TimeoutError:
-                pass
+            await wait_for_event(self._idle, grace_s)
         for connection in list(self._connections):
             connection.shut(cancel=True)
         await self.scope.aclose()
-        if self._connections:
-            try:
-                await asyncio.wait_for(self._idle.wait(), 1.0)
-            except TimeoutError:
-                for connection in list(self._connections):
-                    connection.expire()
+        if self._connections and not await wait_for_event(self._idle, 1.0):
+            for connection in list(self._connections):
+                connection.expire()
         for tls_listener in self._tls_listeners:
             await tls_listener.server.aclose()
         await self.kept.aclose()

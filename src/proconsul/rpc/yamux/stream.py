@@ -85,10 +85,6 @@ class YamuxStream:
         """True if the stream cannot be used any more because it was ended, reset or closed."""
         return self._closed or self._buffer.ended
 
-    async def peek(self) -> int | None:
-        """Returns the first byte without consuming it, or None if the peer has closed."""
-        return await self._buffer.peek()
-
     def read(self, limit: int = 65536) -> Coroutine[Any, Any, bytes]:
         return self._buffer.read(limit)
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Callable, Hashable
+from itertools import chain
 
 from proconsul.domain.catalog import TERMINATING_GATEWAY
 from proconsul.state.catalog.indexes import service_index
@@ -18,34 +19,15 @@ from proconsul.state.tables import (
 from proconsul.state.watch import Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
 
-_SPELLINGS_KEPT_MIN = 1024
-"""The spellings of a service's name are cached if it has more instances than this."""
-
 
 class ServiceLookup:
     """Looks up a service in any case of letters, or the proxies and gateways that represent it."""
 
-    __slots__ = ("_kept_spellings", "_spellings_version", "_tables", "_watches")
+    __slots__ = ("_tables", "_watches")
 
     def __init__(self, tables: Callable[[], Tables], watches: WatchRegistry) -> None:
         self._tables = tables
         self._watches = watches
-        self._kept_spellings: dict[int, tuple[object, tuple[str, ...]]] = {}
-        """Large groups of instances, each with the different names in it, by the `id` of the group."""
-        self._spellings_version = (-1, 0)
-        """The version of the services for which `_kept_spellings` is valid."""
-
-    def spellings(self, t: Tables, group: dict[InstanceKey, str]) -> Iterable[str]:
-        """Returns the different names in a group. Those of large groups are kept until a service changes."""
-        if len(group) <= _SPELLINGS_KEPT_MIN:
-            return dict.fromkeys(group.values())
-        version = (self._watches.generation, t.max_index(SERVICES))
-        if self._spellings_version != version:
-            self._spellings_version, self._kept_spellings = version, {}
-        kept = self._kept_spellings
-        if id(group) not in kept:
-            kept[id(group)] = group, tuple(dict.fromkeys(group.values()))
-        return kept[id(group)][1]
 
     def instances(
         self,
@@ -63,7 +45,7 @@ class ServiceLookup:
         if connect:  # terminating gateways answer for services without proxies
             groups += map(t.service_names.get, _terminating(t, go_lower(name)))
         found = [group for group in groups if group]
-        names = {service: None for group in found for service in self.spellings(t, group)}
+        names = dict.fromkeys(chain.from_iterable(group.values() for group in found))
         if tags and not connect:  # anybody may ask for one tag after the other
             lower = go_lower(name)
             tagged = (t.service_tags.get((lower, tag), {}) for tag in tags)

@@ -169,7 +169,7 @@ class CatalogQueries:
     def spellings(self, service: str) -> Iterable[str]:
         """Returns all spellings of a service's name among its instances."""
         t = self._tables()
-        return self._lookup.spellings(t, t.service_names.get(go_lower(service), {}))
+        return dict.fromkeys(t.service_names.get(go_lower(service), {}).values())
 
     def spellings_in_checks(self, service: str) -> Iterable[str]:
         """Returns all spellings of a service's name among checks, which keep it if an instance is renamed."""

@@ -15,8 +15,6 @@ from proconsul.diagnostics.inventory.service_list import Listing
 from proconsul.diagnostics.inventory.service_rows import ServiceRow
 from proconsul.domain import catalog as c
 from proconsul.domain import gateways
-from proconsul.domain.acl import requests as r
-from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.rpc import methods
 
@@ -46,17 +44,6 @@ def test_the_hosts_of_a_gateway_are_collected() -> None:
     agent.answers[methods.INTERNAL_GATEWAY_SERVICE_DUMP] = gateways.IndexedServiceDump(dump=dump)
     shown = read(agent, "/v1/internal/ui/gateway-services-nodes/ingress")
     assert len(shown[0]["GatewayConfig"]["Addresses"]) == 1024
-
-
-def test_a_token_is_expanded() -> None:
-    agent, links = FakeAgent(), [t.ACLLink(id=str(number)) for number in range(300)]
-    agent.answers = {
-        methods.ACL_TOKEN_READ: r.ACLTokenResponse(token=t.ACLToken(roles=links[:50])),
-        methods.ACL_ROLE_READ: r.ACLRoleResponse(role=t.ACLRole(policies=links)),
-        methods.ACL_POLICY_READ: r.ACLPolicyResponse(policy=t.ACLPolicy()),
-    }
-    shown = read(agent, "/v1/acl/token/any?expanded")
-    assert (len(shown["ExpandedRoles"]), len(shown["ExpandedPolicies"])) == (50, 300)
 
 
 @pytest.mark.parametrize(

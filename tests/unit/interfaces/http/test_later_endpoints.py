@@ -182,14 +182,13 @@ def test_a_token_is_shown_with_what_it_links() -> None:
     token = t.ACLToken(accessor_id="a", policies=[own, shared], roles=[t.ACLLink(id="r")])
     agent.answers[methods.ACL_TOKEN_READ] = r.ACLTokenResponse(token=token, **META)
     role = t.ACLRole(id="r", policies=[shared])
-    agent.answers[methods.ACL_ROLE_READ] = r.ACLRoleResponse(role=role, **META)
+    agent.answers[methods.ACL_ROLE_BATCH_READ] = r.ACLRoleBatchResponse(roles=[role], **META)
     policy = t.ACLPolicy(name="p", rules='key_prefix "" { policy = "read" }')
-    agent.answers[methods.ACL_POLICY_READ] = r.ACLPolicyResponse(policy=policy, **META)
+    agent.answers[methods.ACL_POLICY_BATCH_READ] = r.ACLPolicyBatchResponse(
+        policies=[policy] * 2, **META
+    )
     shown = json.loads(get(api, "/v1/acl/token/a?expanded=true").body)
-    read = [
-        request.policy_id for method, request in agent.calls if method == methods.ACL_POLICY_READ
-    ]
-    assert read == ["p1", "p2"], "each once"
+    assert agent.calls[-1][1].policy_ids == ["p1", "p2"], "each once"
     assert [one["Rules"] for one in shown["ExpandedPolicies"]] == [policy.rules] * 2
     assert [one["ID"] for one in shown["ExpandedRoles"]] == ["r"]
     assert (shown["AgentACLDefaultPolicy"], shown["AgentACLDownPolicy"]) == ("deny", "deny")

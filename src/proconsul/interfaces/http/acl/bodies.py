@@ -10,7 +10,12 @@ from msgspec.structs import replace
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.requests import ACLBootstrapRequest
 from proconsul.domain.base import NIL, raw_bytes
-from proconsul.domain.golang.parse import GoDecodeError, kind_of, parse_json
+from proconsul.domain.golang.parse import (
+    GoDecodeError,
+    parse_as,
+    parse_json,
+    type_mismatch,
+)
 from proconsul.domain.json_decode import decode_struct
 from proconsul.util.errors import WireError
 from proconsul.util.goquote import go_quote
@@ -24,6 +29,7 @@ _LAYOUT = '"2006-01-02T15:04:05Z07:00"'
 _HIDDEN = frozenset({"type", "syntax"})
 """Fields that JSON neither shows nor reads."""
 
+_SPECIAL = frozenset({"expirationtime", "createtime", "hash"})
 _ALIASED = "struct { Hash string; *structs.Alias }"
 
 
@@ -31,7 +37,7 @@ def read_token(body: bytes) -> t.ACLToken:
     """Decodes the body of a request that writes a token. Raises `GoDecodeError`."""
     value = _object(body, "struct { ExpirationTTL interface {}; Hash string; *structs.Alias }")
     expires, created = value.pop("expirationtime", None), value.pop("createtime", None)
-    row = decode_struct(_without_hash(value), t.ACLToken)
+    row = decode_struct(value, t.ACLToken)
     return replace(
         row,
         raw_expiration_time=_raw_time(expires, "ExpirationTime"),
@@ -41,8 +47,7 @@ def read_token(body: bytes) -> t.ACLToken:
 
 def read_policy(body: bytes) -> t.ACLPolicy:
     """Decodes the body of a request that writes a policy. Raises `GoDecodeError`."""
-    value = _object(body, _ALIASED)
-    return decode_struct(_without_hash(value), t.ACLPolicy)
+    return decode_struct(_object(body, _ALIASED), t.ACLPolicy)
 
 
 def read_bootstrap(body: bytes) -> ACLBootstrapRequest:
@@ -53,38 +58,20 @@ def read_bootstrap(body: bytes) -> ACLBootstrapRequest:
 
 def read_role(body: bytes) -> t.ACLRole:
     """Decodes the body of a request that writes a role. Raises `GoDecodeError`."""
-    value = _object(body, _ALIASED)
-    return decode_struct(_without_hash(value), t.ACLRole)
+    return decode_struct(_object(body, _ALIASED), t.ACLRole)
 
 
 def _object(body: bytes, type_: str) -> dict[str, Any]:
-    value = parse_json(body)
-    if value is None:
-        return {}
-    if not isinstance(value, dict):
-        raise GoDecodeError(
-            f"json: cannot unmarshal {kind_of(value)} into Go value of type {type_}"
-        )
+    """Returns the fields of a row without its hash, which servers compute again."""
     fields = {}
-    for key, item in value.items():
+    for key, item in parse_as(body, dict, type_).items():
         known = key.lower()
         if known in _HIDDEN:
             raise GoDecodeError(f"json: unknown field {go_quote(key)}")
         fields[known if known in _SPECIAL else key] = item
+    if not isinstance(digest := fields.pop("hash", None), str | None):
+        raise type_mismatch(digest, ".Hash", "string")
     return fields
-
-
-_SPECIAL = frozenset({"expirationtime", "createtime", "hash"})
-
-
-def _without_hash(value: dict[str, Any]) -> dict[str, Any]:
-    """Drops the hash, which servers compute again. Raises `GoDecodeError` if it is not text."""
-    digest = value.pop("hash", None)
-    if digest is not None and not isinstance(digest, str):
-        raise GoDecodeError(
-            f"json: cannot unmarshal {kind_of(digest)} into Go struct field .Hash of type string"
-        )
-    return value
 
 
 def _raw_time(value: Any, name: str) -> Raw:
@@ -92,9 +79,7 @@ def _raw_time(value: Any, name: str) -> Raw:
         return NIL
     text = f'"{value}"'
     if not isinstance(value, str):
-        raise GoDecodeError(
-            f"json: cannot unmarshal {kind_of(value)} into Go struct field .{name} of type time.Time"
-        )
+        raise type_mismatch(value, f".{name}", "time.Time")
     try:
         moment = parse_time(value)
     except WireError:

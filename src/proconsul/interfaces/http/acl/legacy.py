@@ -14,7 +14,7 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.errors import ACL_DISABLED, PERMISSION_DENIED, PermissionDeniedError
-from proconsul.domain.golang.parse import kind_of, parse_json
+from proconsul.domain.golang.parse import parse_fields
 from proconsul.domain.json_decode import decode_json
 from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest
@@ -108,22 +108,8 @@ async def agent_token(api: HttpApi, req: ApiRequest) -> Response:
     if not (await api.agent.access.authorizer(api.token(req))).agent_write(api.config.node_name):
         raise PermissionDeniedError
     with decode_errors("Request decode failed"):
-        value = await api.decode(parse_json, req.request.body)
-    if not isinstance(value, dict | None):
-        raise bad_request(
-            f"Request decode failed: json: cannot unmarshal {kind_of(value)} into Go value "
-            "of type api.AgentToken"
-        )
-    fields = {key.lower(): item for key, item in (value or {}).items()}
-    unknown = next((key for key in value or () if key.lower() != "token"), None)
-    if unknown is not None:
-        raise bad_request(f"Request decode failed: json: unknown field {go_quote(unknown)}")
-    token = fields.get("token") or ""
-    if not isinstance(token, str):
-        raise bad_request(
-            f"Request decode failed: json: cannot unmarshal {kind_of(token)} into Go struct "
-            "field AgentToken.Token of type string"
-        )
+        read = partial(parse_fields, go_type="api.AgentToken", token="")
+        (token,) = await api.decode(read, req.request.body)
     if not await api.agent.set_token(req.rest, token):
         raise HttpError(404, f"Token {go_quote(req.rest)} is unknown")
     return Response()

@@ -24,12 +24,13 @@ from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
+from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.workers import compute
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
 
 
-async def rights(api: HttpApi, req: ApiRequest) -> Response:
+async def permissions(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/acl/rights[?accessor=][&dc=][&resource=&name=&access=]"""
     datacenter, accessor = api.datacenter(req), req.first("accessor")
     options = {
@@ -84,15 +85,22 @@ async def _other_token(api: HttpApi, accessor: str, options: dict[str, Any]) -> 
 async def _policies(
     api: HttpApi, token: t.ACLToken, options: dict[str, Any], *, is_own: bool
 ) -> list[t.ACLPolicy]:
-    """Returns the policies that are valid in the datacenter. A token needs no permissions to resolve its
-    own."""
+    """Returns the policies that are valid in the datacenter."""
     if not identities.has_links(token):
         return [embedded] if (embedded := identities.embedded_policy(token)) else []
+    roles, policies = await linked_rows(api.agent.rpc, token, options, is_own=is_own)
+    return identities.valid_policies(token, roles, policies, options["datacenter"])
+
+
+async def linked_rows(
+    call: RpcCaller, token: t.ACLToken, options: dict[str, Any], *, is_own: bool = False
+) -> tuple[list[t.ACLRole], list[t.ACLPolicy]]:
+    """Returns the roles and policies of a token. A token needs no permissions to resolve its own."""
     read_roles = methods.ACL_ROLE_RESOLVE if is_own else methods.ACL_ROLE_BATCH_READ
     read_policies = methods.ACL_POLICY_RESOLVE if is_own else methods.ACL_POLICY_BATCH_READ
     ids = [link.id for link in token.roles or ()]
-    found = await api.agent.rpc(read_roles, r.ACLRoleBatchGetRequest(role_ids=ids, **options))
-    roles = found.roles or ()
+    found = await call(read_roles, r.ACLRoleBatchGetRequest(role_ids=ids, **options))
+    roles = found.roles or []
     ids = identities.linked_policies(token, roles)
-    out = await api.agent.rpc(read_policies, r.ACLPolicyBatchGetRequest(policy_ids=ids, **options))
-    return identities.valid_policies(token, roles, out.policies or (), options["datacenter"])
+    out = await call(read_policies, r.ACLPolicyBatchGetRequest(policy_ids=ids, **options))
+    return roles, out.policies or []

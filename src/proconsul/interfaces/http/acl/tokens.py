@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -16,7 +16,7 @@ from proconsul.domain.acl.enforce import (
     authorize_all,
 )
 from proconsul.domain.errors import DomainError
-from proconsul.domain.golang.parse import GoDecodeError, parse_json
+from proconsul.domain.golang.parse import GoDecodeError, parse_as
 from proconsul.domain.json_decode import decode_struct
 from proconsul.domain.json_view import json_view
 from proconsul.interfaces.http.acl import bodies
@@ -27,6 +27,7 @@ from proconsul.interfaces.http.acl.endpoints import (
     found_or_403,
     refused,
 )
+from proconsul.interfaces.http.acl.permissions import linked_rows
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
@@ -104,8 +105,7 @@ async def _read_expanded(api: HttpApi, req: ApiRequest, accessor: str) -> Respon
     if out.token is None:
         return found_or_403(api, req, None, out)
     options |= {"min_query_index": 0}
-    roles = await _linked_roles(api, out.token, options)
-    policies = await _linked_policies(api, [out.token, *roles], options)
+    roles, policies = await linked_rows(partial(call_acl, api), out.token, options)
     view = json_view(out.token) | {
         "ExpandedPolicies": Rows(policies, json_view),
         "ExpandedRoles": Rows(roles, json_view),
@@ -114,33 +114,6 @@ async def _read_expanded(api: HttpApi, req: ApiRequest, accessor: str) -> Respon
         "ResolvedByAgent": api.config.node_name,
     }
     return api.json(req, view, api.meta(out))
-
-
-async def _linked_roles(api: HttpApi, row: t.ACLToken, options: dict[str, Any]) -> list[t.ACLRole]:
-    roles = []
-    for link in row.roles or ():
-        wanted = r.ACLRoleGetRequest(role_id=link.id, **options)
-        if role := (await call_acl(api, methods.ACL_ROLE_READ, wanted)).role:
-            roles.append(role)
-        await asyncio.sleep(0)  # a server answers its own agent without a pause
-    return roles
-
-
-async def _linked_policies(
-    api: HttpApi, owners: list[t.ACLToken | t.ACLRole], options: dict[str, Any]
-) -> list[t.ACLPolicy]:
-    """Returns each policy of the owners once, in the order of their links."""
-    policies, seen = [], set[str]()
-    for owner in owners:
-        for link in owner.policies or ():
-            if link.id not in seen:
-                seen.add(link.id)
-                wanted = r.ACLPolicyGetRequest(policy_id=link.id, **options)
-                if policy := (await call_acl(api, methods.ACL_POLICY_READ, wanted)).policy:
-                    policies.append(policy)
-                await asyncio.sleep(0)
-        await asyncio.sleep(0)
-    return policies
 
 
 async def _set_token(api: HttpApi, req: ApiRequest, row: t.ACLToken, *, create: bool) -> Response:
@@ -179,21 +152,11 @@ async def authorize(api: HttpApi, req: ApiRequest) -> Response:
             found = authorize_all(authorizer, requests)
         except DomainError as error:
             raise refused(str(error)) from None
-    return api.json(req, [_view(result) for result in found or ()])
+    return api.json(req, [json_view(result) for result in found])
 
 
 def _requests(body: bytes) -> list[ACLAuthorizationRequest]:
-    raw = parse_json(body)
-    if not isinstance(raw, list | None):
-        kind = "object" if isinstance(raw, dict) else type(raw).__name__
-        raise GoDecodeError(
-            f"json: cannot unmarshal {kind} into Go value of type []structs.ACLAuthorizationRequest"
-        )
-    if len(raw or ()) > REQUESTS_MAX:
+    raw = parse_as(body, list, "[]structs.ACLAuthorizationRequest")
+    if len(raw) > REQUESTS_MAX:
         raise refused(f"Refusing to process more than {REQUESTS_MAX} authorizations at once")
-    return [decode_struct(item, ACLAuthorizationRequest) for item in raw or ()]
-
-
-def _view(result: ACLAuthorizationResponse) -> dict[str, Any]:
-    segment = {"Segment": result.segment} if result.segment else {}
-    return {"Resource": result.resource, **segment, "Access": result.access, "Allow": result.allow}
+    return [decode_struct(item, ACLAuthorizationRequest) for item in raw]
