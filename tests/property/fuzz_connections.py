@@ -9,13 +9,14 @@ from types import SimpleNamespace
 from typing import Any
 
 from fuzz_inputs import GOLDEN, Target
+from memory_stream import memory_pair
 
 from proconsul.federation.wan_transport import WanTransport
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import HttpServer
 from proconsul.net.http.protocol import HttpConnection
-from proconsul.net.stream import StreamError, memory_pair
+from proconsul.net.stream import StreamError
 from proconsul.raft.transport import Transport
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import WireError

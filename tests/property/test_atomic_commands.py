@@ -146,7 +146,7 @@ def _seen(fsm: Fsm) -> dict[str, Any]:
     """Returns a deep copy of everything that readers can see."""
     seen = {
         name: _copied(getattr(fsm.store.tables, name))
-        for name in Tables.__slots__
+        for name in vars(Tables())
         if name not in {"instances", "node_snapshots"}
     }
     return seen | {"dump": run_to_completion(fsm.store.catalog.service_dump())[:2]}

@@ -72,7 +72,7 @@ def _store(world: list[tuple[str, NodeService, str]]) -> Store:
 
 
 def _contents(tables: Tables) -> dict[str, Any]:
-    names = (name for name in Tables.__slots__ if not name.endswith("_snapshots"))
+    names = (name for name in vars(Tables()) if not name.endswith("_snapshots"))
     return {
         name: list(table.items()) if isinstance(table, SortedRows) else table
         for name in names

@@ -8,12 +8,12 @@ from typing import Any
 
 import msgpack
 import pytest
+from memory_stream import memory_pair
 
 from proconsul.agent.checks import network as probes
 from proconsul.domain.acl.translate import translate_legacy_rules
 from proconsul.gossip.targets import TargetError, parse_target, resolve
 from proconsul.net import tcp
-from proconsul.net.stream import memory_pair
 from proconsul.net.tls import client_handshake
 from proconsul.util.address import excess_in_target, is_resolvable
 from proconsul.util.errors import WireError

@@ -213,8 +213,9 @@ def validate(intention: Intention) -> None:
     problems = [
         f"{name} must be set"
         for name, value in (
-            ("SourceNS", intention.source_namespace), ("SourceName", intention.source_name), ("DestinationNS",
-            intention.destination_namespace), ("DestinationName", intention.destination_name),
+            ("SourceNS", intention.source_namespace), ("SourceName", intention.source_name),
+            ("DestinationNS", intention.destination_namespace),
+            ("DestinationName", intention.destination_name),
         )
         if not value
     ]  # fmt: skip
@@ -268,21 +269,18 @@ class Ranked:
 
     __slots__ = ("_places", "all", "by_id")
 
-    def __init__(self) -> None:
-        self.all: list[Intention] = []
-        self.by_id: dict[str, Intention] = {}
+    def __init__(self, intentions: Iterable[Intention] = ()) -> None:
+        self.all = sorted(intentions, key=_rank)
+        """In the order of Consul's `IntentionPrecedenceSorter`."""
+        self.by_id = {intention.id: intention for intention in self.all}
         self._places: dict[tuple[str, str, str], list[int]] = {}
         """Positions in `all` by side, namespace and name."""
-
-    def add(self, intention: Intention) -> None:
-        """Adds an intention with a lower precedence than all others."""
-        for key in (
-            (MATCH_SOURCE, intention.source_namespace, intention.source_name),
-            (MATCH_DESTINATION, intention.destination_namespace, intention.destination_name),
-        ):
-            self._places.setdefault(key, []).append(len(self.all))
-        self.all.append(intention)
-        self.by_id[intention.id] = intention
+        for place, intention in enumerate(self.all):
+            for key in (
+                (MATCH_SOURCE, intention.source_namespace, intention.source_name),
+                (MATCH_DESTINATION, intention.destination_namespace, intention.destination_name),
+            ):
+                self._places.setdefault(key, []).append(place)
 
     def matching(self, side: str, entry: IntentionMatchEntry) -> list[Intention]:
         """Returns the intentions that match a name as source or destination."""
@@ -291,14 +289,6 @@ class Ranked:
             wanted |= {(entry.namespace, WILDCARD), (entry.namespace, entry.name)}
         places = [place for names in wanted for place in self._places.get((side, *names), ())]
         return [self.all[place] for place in sorted(places)]
-
-
-def ranked(intentions: Iterable[Intention]) -> Ranked:
-    """Sorts intentions by precedence, like Consul's `IntentionPrecedenceSorter`."""
-    found = Ranked()
-    for intention in sorted(intentions, key=_rank):
-        found.add(intention)
-    return found
 
 
 def _rank(intention: Intention) -> tuple[int, str, str, str, str]:

@@ -111,9 +111,7 @@ def parse(uri: str) -> SpiffeId:
         raise SpiffeError(f"SPIFFE ID of {len(uri)} characters is longer than {URI_CHARS_MAX}")
     try:
         if not uri.isascii() or not uri.isprintable() or " " in uri:
-            raise ValueError(
-                "not a URI"
-            )  # `urlsplit` would silently remove some of these characters
+            raise ValueError("not a URI")  # `urlsplit` would silently drop some characters
         parts = urlsplit(uri)
     except ValueError as error:
         raise SpiffeError(f"SPIFFE ID is not in the expected format: {uri}") from error

@@ -85,7 +85,7 @@ class IntentionQueries:
             sources += converted[key]
             yield
         self._sources = converted
-        self._ranked = ixn.ranked(merged(rows, sources) if sources else rows)
+        self._ranked = ixn.Ranked(merged(rows, sources) if sources else rows)
         self._ranked_version = version
         return result._replace(value=self._ranked)
 

@@ -75,7 +75,7 @@ def _check(tables: Tables, query: PreparedQuery) -> None:
             return
 
 
-class _Kept:
+class _Entry:
     """A query with its template, which is compiled when it is first used."""
 
     __slots__ = ("_template", "counted_bytes", "query")
@@ -102,9 +102,9 @@ class _Kept:
 class _Index(NamedTuple):
     """Queries by their names in lower case. The names of templates are prefixes."""
 
-    ids: dict[str, _Kept]
-    names: dict[str, _Kept]
-    prefixes: dict[str, _Kept]
+    ids: dict[str, _Entry]
+    names: dict[str, _Entry]
+    prefixes: dict[str, _Entry]
     lengths: list[int]
     """The different lengths of the prefixes, the longest first."""
 
@@ -155,18 +155,17 @@ class PreparedQueries:
             )
         if found is None or not found.query.is_template:
             return None if found is None else found.query
-        template = found.template()
-        return template.render(id_or_name, segment)
+        return found.template().render(id_or_name, segment)
 
     def unnamed_bytes(self, *, without: str) -> Counter[str]:
         """Returns the bytes of the queries that need no permissions, by session. `without` is an ID to
         skip."""
         index, found, without = self._current(), Counter[str](), uuid_key(without)
-        for key, kept in index.ids.items():
-            if kept.query.acl_prefix is None and key != without:
-                if not kept.counted_bytes:
-                    kept.counted_bytes = q.counted_bytes(kept.query)
-                found[uuid_key(kept.query.session)] += kept.counted_bytes
+        for key, entry in index.ids.items():
+            if entry.query.acl_prefix is None and key != without:
+                if not entry.counted_bytes:
+                    entry.counted_bytes = q.counted_bytes(entry.query)
+                found[uuid_key(entry.query.session)] += entry.counted_bytes
         return found
 
     def _current(self) -> _Index:
@@ -176,12 +175,14 @@ class PreparedQueries:
             return self._index
         known, (ids, names, prefixes, _) = self._index.ids, _Index({}, {}, {}, [])
         for key, query in QUERIES.rows(self._tables()).items():
-            kept = known.get(key)
-            kept = ids[key] = kept if kept is not None and kept.query is query else _Kept(query)
+            entry = known.get(key)
+            entry = ids[key] = (
+                entry if entry is not None and entry.query is query else _Entry(query)
+            )
             if query.name:
-                names[go_lower(query.name)] = kept
+                names[go_lower(query.name)] = entry
             if query.is_template:
-                prefixes[go_lower(query.name)] = kept
+                prefixes[go_lower(query.name)] = entry
         lengths = sorted({len(prefix) for prefix in prefixes}, reverse=True)
         self._index, self._version = _Index(ids, names, prefixes, lengths), version
         return self._index

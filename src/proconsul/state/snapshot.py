@@ -2,8 +2,8 @@
 
 A header `{LastIndex}` is followed by records: a type byte and a msgpack value. They show the state of one
 moment, but are encoded only when they are needed. There may be many nodes, keys and tombstones, so their old
-rows are kept as they change (`frozen`, `sorted_rows`). Of the other tables, the references to all rows are
-copied immediately.
+rows are kept as they change (`read_snapshots`, `sorted_rows`). Of the other tables, the references to all
+rows are copied immediately.
 """
 
 from __future__ import annotations

@@ -74,44 +74,6 @@ def entry_key(kind: str, name: str) -> tuple[str, str]:
 class Tables:
     """All rows of one state. Replaced as a whole on restore."""
 
-    __slots__ = (
-        "autopilot",
-        "ca_config",
-        "ca_provider_states",
-        "ca_roots",
-        "check_services",
-        "check_sessions",
-        "checks",
-        "config_entries",
-        "config_references",
-        "connect_names",
-        "coordinates",
-        "federation_states",
-        "gateway_names",
-        "gateway_services",
-        "index",
-        "instances",
-        "kvs",
-        "locks",
-        "names",
-        "node_ids",
-        "node_keys",
-        "node_sessions",
-        "node_snapshots",
-        "node_spellings",
-        "nodes",
-        "rows",
-        "service_addresses",
-        "service_kinds",
-        "service_names",
-        "service_tags",
-        "services",
-        "session_keys",
-        "sessions",
-        "tombstones",
-        "unknown",
-    )  # fmt: skip
-
     def __init__(self) -> None:
         self.index: dict[str, int] = {}
         self.nodes: dict[str, Node] = {}

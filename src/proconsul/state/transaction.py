@@ -5,7 +5,7 @@ Every change goes through `Transaction`, which keeps an undo log and collects th
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Hashable, Sequence
+from collections.abc import Callable, Collection, Hashable
 from typing import Any, TypeVar
 
 from proconsul.state.sorted_rows import SortedRows
@@ -19,9 +19,8 @@ class Transaction:
     """One command's changes. Read the rows from `t`, and change them only with these methods."""
 
     __slots__ = (
-        "_undo", "checks_by_service", "index", "lock_delays",
-        "preserve", "queries_by_session",
-        "raised_locally", "service_ids", "t", "touched", "trees",
+        "_undo", "checks_by_service", "index", "lock_delays", "preserve", "queries_by_session",
+        "raised_locally", "t", "touched", "trees",
     )  # fmt: skip
 
     def __init__(self, tables: Tables, index: int, *, preserve: bool = False) -> None:
@@ -37,10 +36,8 @@ class Transaction:
         """Many keys of the key-value store that were deleted together. They are not in `touched`."""
         self.raised_locally: list[Hashable] = []
         """The arguments of `raise_local`."""
-        self.service_ids: Sequence[str] = ()
-        """The services that the operations of this command name, in lower case."""
         self.checks_by_service: dict[str, dict[str, list[str]]] = {}
-        """By node and service ID: the IDs of their checks, as far as they have been searched."""
+        """By node and service ID: the IDs of their checks, for the nodes on which services were deleted."""
         self.queries_by_session: dict[str, list[str]] | None = None
         """The keys of the prepared queries of each session; None until this command destroys one."""
         self._undo: list[tuple[Callable[..., Any], tuple[Any, ...]]] = []

@@ -7,7 +7,6 @@ commits the rest. Every replica has to do the same.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple, TypeAlias
 
@@ -15,7 +14,7 @@ from msgspec.structs import replace
 
 from proconsul.domain import kv as domain
 from proconsul.domain.base import NIL
-from proconsul.domain.catalog import HealthCheck, Node
+from proconsul.domain.catalog import HealthCheck, Node, NodeService
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.txn import (
     TxnCheckOp,
@@ -73,7 +72,6 @@ def apply(tx: Transaction, ops: list[TxnOp]) -> TxnOutcome:
     """Apply to `tx`, which the caller must roll back if there are errors."""
     results: Results = []
     errors: list[TxnError] = []
-    tx.service_ids = [go_lower(op.service.service.id) for op in ops if op.service is not None]
     for at, op in enumerate(ops):
         try:
             results += _dispatch(tx, op)
@@ -167,10 +165,10 @@ def _expect(row: DirEntry | None, what: str, key: str) -> DirEntry:
     return row
 
 
-def _cas(found: int | None, wanted: int, stale: str) -> None:
+def _cas(existing: Node | NodeService | HealthCheck | None, wanted: int, name: str) -> None:
     """Consul's rule: 0 wants the row missing, anything else that modify index."""
-    if wanted != (found or 0):
-        raise StateError(stale)
+    if wanted != (existing.modify_index if existing else 0):
+        raise StateError(f"failed to set {name}, index is stale")
 
 
 def _node(tx: Transaction, op: TxnNodeOp) -> Results:
@@ -189,11 +187,7 @@ def _node(tx: Transaction, op: TxnNodeOp) -> Results:
             nodes.ensure_node(tx, wanted)
         case "cas":
             existing = tx.t.nodes.get(go_lower(wanted.node))
-            _cas(
-                existing.modify_index if existing else None,
-                wanted.modify_index,
-                f'failed to set node "{wanted.node}", index is stale',
-            )
+            _cas(existing, wanted.modify_index, f'node "{wanted.node}"')
             with suppress(StateError):
                 nodes.ensure_node(tx, wanted)
         case "delete":
@@ -207,12 +201,13 @@ def _node(tx: Transaction, op: TxnNodeOp) -> Results:
             return []
         case _:
             raise StateError(f'unknown Node verb "{op.verb}"')
-    return _result(current(), lambda row: TxnResult(node=row))
+    return [TxnResult(node=row)] if (row := current()) else []
 
 
 def _service(tx: Transaction, op: TxnServiceOp) -> Results:
     wanted, node = op.service, op.node
     existing = tx.t.service(node, wanted.id)
+    name = f'service "{wanted.id}" on node "{node}"'
     match op.verb:
         case "get":
             if existing is None:
@@ -220,26 +215,20 @@ def _service(tx: Transaction, op: TxnServiceOp) -> Results:
         case "set":
             services.ensure_service(tx, node, wanted)
         case "cas":
-            _cas(
-                existing.modify_index if existing else None,
-                wanted.modify_index,
-                f'failed to set service "{wanted.id}" on node "{node}", index is stale',
-            )
+            _cas(existing, wanted.modify_index, name)
             services.ensure_service(tx, node, wanted)
         case "delete":
             services.delete_services(tx, node, [wanted.id])
             return []
         case "delete-cas":
             if existing is None or existing.modify_index != wanted.modify_index:
-                raise StateError(
-                    f'failed to delete service "{wanted.id}" on node "{node}", index is stale'
-                )
+                raise StateError(f"failed to delete {name}, index is stale")
             services.delete_services(tx, node, [wanted.id])
             return []
         case _:
             raise StateError(f'unknown Service verb "{op.verb}"')
     row = tx.t.service(node, wanted.id)
-    return _result(row, lambda found: TxnResult(service=found))
+    return [TxnResult(service=row)] if row else []
 
 
 def _check(tx: Transaction, op: TxnCheckOp) -> Results:
@@ -253,11 +242,7 @@ def _check(tx: Transaction, op: TxnCheckOp) -> Results:
         case "set":
             checks.ensure_check(tx, wanted)
         case "cas":
-            _cas(
-                existing.modify_index if existing else None,
-                wanted.modify_index,
-                f"failed to set {name}, index is stale",
-            )
+            _cas(existing, wanted.modify_index, name)
             with suppress(StateError):
                 checks.ensure_check(tx, wanted)
         case "delete":
@@ -271,8 +256,4 @@ def _check(tx: Transaction, op: TxnCheckOp) -> Results:
         case _:
             raise StateError(f'unknown Check verb "{op.verb}"')
     row = tx.t.check(wanted.node, wanted.check_id)
-    return _result(row, lambda found: TxnResult(check=found))
-
-
-def _result(row: object, wrap: Callable[..., TxnResult]) -> Results:
-    return [wrap(row)] if row is not None else []
+    return [TxnResult(check=row)] if row else []

@@ -11,11 +11,11 @@ from proconsul.domain.base import decode, encode
 from proconsul.domain.intention import (
     Intention,
     InvalidIntentionError,
+    Ranked,
     can_read,
     can_write,
     completed,
     decides,
-    ranked,
     validate,
     with_hash,
 )
@@ -43,7 +43,7 @@ def test_precedence_with_wildcard_namespaces() -> None:
 
 
 def test_order_and_matches() -> None:
-    ranks = ranked([ixn("*", "*"), ixn("b", "db"), ixn("*", "db"), ixn("a", "db"), ixn("a", "*")])
+    ranks = Ranked([ixn("*", "*"), ixn("b", "db"), ixn("*", "db"), ixn("a", "db"), ixn("a", "*")])
     names = [(one.source_name, one.destination_name) for one in ranks.all]
     assert names == [("a", "db"), ("b", "db"), ("*", "db"), ("a", "*"), ("*", "*")]
     found = ranks.matching("destination", IntentionMatchEntry("default", "db"))

@@ -18,12 +18,13 @@ from federation_support import (
     run_in_memory,
     soon,
 )
+from memory_stream import MemoryStream, memory_pair
 
 from proconsul.federation import dialer as dialer_module
 from proconsul.federation.dialer import FederationDialer
 from proconsul.federation.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.locator import GatewayLocator
-from proconsul.net.stream import MemoryStream, Stream, memory_pair
+from proconsul.net.stream import Stream
 from proconsul.net.tls_errors import TlsNameError
 from proconsul.rpc.dialer import Destination, DialStage, HopError, Purpose
 from proconsul.telemetry.metrics import Metrics

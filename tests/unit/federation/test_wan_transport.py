@@ -10,11 +10,12 @@ from dataclasses import dataclass, field
 import pytest
 from federation_support import run_in_memory, soon
 from gossip_in_memory import MemoryNetwork, MemoryTransport
+from memory_stream import MemoryStream, memory_pair
 
 from proconsul.federation import wan_transport
 from proconsul.federation.names import NodeNameError
 from proconsul.federation.wan_transport import QUEUE_PACKETS, WanTransport
-from proconsul.net.stream import MemoryStream, PeerInfo, Stream, StreamError, memory_pair
+from proconsul.net.stream import PeerInfo, Stream, StreamError
 from proconsul.rpc.dialer import Destination, DialStage, HopError, Purpose
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until

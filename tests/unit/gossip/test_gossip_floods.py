@@ -8,6 +8,7 @@ import random
 from itertools import pairwise
 
 import pytest
+from memory_stream import memory_pair
 from scheduling import one_step_at_a_time, use_clock
 from test_gossip_pool import World, eventually, run
 
@@ -15,7 +16,6 @@ from proconsul.gossip import relay
 from proconsul.gossip.core.serf import Member, MemberEvent, MemberStatus, UserEvent
 from proconsul.gossip.core.serf import MemberEventKind as Kind
 from proconsul.gossip.relay import EventRelay, PoolEvent
-from proconsul.net.stream import memory_pair
 from proconsul.runtime.clients import client
 from proconsul.runtime.scheduler import SLICE_S, running_scheduler
 from proconsul.testing.virtual_time import VirtualTimeLoop

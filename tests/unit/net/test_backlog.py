@@ -15,10 +15,11 @@ import pytest
 import uvloop
 from hypothesis import given
 from hypothesis import strategies as st
+from memory_stream import memory_pair
 from typing_extensions import override
 
 from proconsul.net.backlog import Backlog
-from proconsul.net.stream import StreamError, memory_pair
+from proconsul.net.stream import StreamError
 from proconsul.net.tcp import TcpStream, connect
 from proconsul.net.tcp_server import TcpServer
 from proconsul.net.tls import TlsStream

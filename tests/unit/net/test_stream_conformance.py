@@ -9,15 +9,9 @@ from pathlib import Path
 
 import pytest
 import uvloop
+from memory_stream import memory_pair
 
-from proconsul.net.stream import (
-    EndOfStream,
-    PushStream,
-    Receiver,
-    Stream,
-    StreamError,
-    memory_pair,
-)
+from proconsul.net.stream import EndOfStream, PushStream, Receiver, Stream, StreamError
 from proconsul.net.tcp import TcpStream, connect
 from proconsul.net.tcp_server import TcpServer
 from proconsul.net.tls import client_handshake, server_handshake

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 import uvloop
+from memory_stream import memory_pair
 from msgspec.structs import replace
 
 from proconsul.net import tls_config
-from proconsul.net.stream import memory_pair
 from proconsul.net.tls import TlsStream, client_handshake, name_matches, server_handshake
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.net.tls_errors import (

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import cast
 
 import pytest
+from memory_stream import memory_pair
 
-from proconsul.net.stream import memory_pair
 from proconsul.net.tls import client_handshake, server_handshake
 from proconsul.net.tls_handshake import (
     HELD_BYTES_MAX,

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+from memory_stream import memory_pair
 
-from proconsul.net.stream import memory_pair
 from proconsul.raft.connection import Connection
 from proconsul.raft.pipeline import Pipeline, RequestEncoder
 from proconsul.testing import virtual_time

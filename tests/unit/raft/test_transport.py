@@ -9,17 +9,12 @@ from typing import TYPE_CHECKING, cast
 from unittest.mock import Mock
 
 import pytest
+from memory_stream import MemoryStream, memory_pair
 from raft_support import soon
 from typing_extensions import override
 
 from proconsul.net.buffer import StreamError
-from proconsul.net.stream import (
-    Holder,
-    MemoryStream,
-    PeerInfo,
-    PushStream,
-    memory_pair,
-)
+from proconsul.net.stream import Holder, PeerInfo, PushStream
 from proconsul.raft import pipeline, transport
 from proconsul.raft.connection import PENDING_RESPONSES_MAX, Connection
 from proconsul.raft.engine import Engine, Hooks

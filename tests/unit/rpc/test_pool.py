@@ -7,9 +7,10 @@ from collections.abc import Hashable
 from pathlib import Path
 
 import pytest
+from memory_stream import memory_pair
 from rpc_support import NativeDialer, Service, contexts, run, soon
 
-from proconsul.net.stream import PushStream, memory_pair
+from proconsul.net.stream import PushStream
 from proconsul.rpc.dialer import Destination, DialStage, HopError, Purpose
 from proconsul.rpc.direct_dialer import DirectDialer
 from proconsul.rpc.errors import DeadlineError, TransportError

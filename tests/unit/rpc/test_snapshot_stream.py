@@ -7,11 +7,12 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
+from memory_stream import MemoryStream, memory_pair
 
 from proconsul.domain.base import decode, encode
 from proconsul.domain.errors import NoLeaderError
 from proconsul.domain.operator import SnapshotOp, SnapshotRequest, SnapshotResponse
-from proconsul.net.stream import MemoryStream, StreamError, memory_pair
+from proconsul.net.stream import StreamError
 from proconsul.rpc import snapshot_stream
 from proconsul.rpc.dialer import Destination, DialStage, HopError, Purpose
 from proconsul.rpc.errors import TransportError

@@ -12,9 +12,9 @@ import weakref
 from collections.abc import Iterator
 
 import pytest
+from memory_stream import memory_pair
 
 from proconsul.net.http import HttpServer, Response
-from proconsul.net.stream import memory_pair
 from proconsul.rpc.yamux.session import YamuxSession
 from proconsul.testing.waiting import until
 

@@ -123,7 +123,7 @@ class LeafManager:
         entry = self._entry(request, clock())
         hit = await self._usable(entry)
         if not hit:
-            await self._fetched(entry)
+            await self._fetch_shared(entry)
         cert = entry.cert
         assert cert is not None
         if min_index:
@@ -228,10 +228,10 @@ class LeafManager:
 
     # -- making ----------------------------------------------------------------------------
 
-    async def _fetched(self, entry: _Entry) -> None:
+    async def _fetch_shared(self, entry: _Entry) -> None:
         """Request a new leaf. All who want the same one wait for the same request."""
         if entry.fetching is None or entry.fetching.done():
-            entry.fetching = self._scope.spawn("connect-sign", self._tried(entry))
+            entry.fetching = self._scope.spawn("connect-sign", self._try_fetch(entry))
         if (error := await asyncio.shield(entry.fetching)) is not None:
             if entry.cert is None:
                 self._forget(entry)  # requests that are refused must not pile up
@@ -243,7 +243,7 @@ class LeafManager:
         if entry.keeping is not None:
             entry.keeping.cancel()
 
-    async def _tried(self, entry: _Entry) -> Exception | None:
+    async def _try_fetch(self, entry: _Entry) -> Exception | None:
         """Returns the error instead of raising it, since those who wait have to see it."""
         try:
             await self._fetch(entry)
@@ -296,7 +296,7 @@ class LeafManager:
                 await self._look_at_roots(entry)
                 continue
             try:
-                await self._fetched(entry)
+                await self._fetch_shared(entry)
             except (ProconsulError, TimeoutError) as error:
                 self._postpone(entry, error)
         if self._entries.get(entry.request) is entry:
@@ -323,7 +323,7 @@ class LeafManager:
 
     def _postpone(self, entry: _Entry, error: Exception) -> None:
         now = self._wall()
-        if RATE_LIMITED in str(error):  # Consul's servers put words before it when they forward
+        if RATE_LIMITED in str(error):  # Consul's servers add a prefix when they forward
             entry.rotation_at = entry.rotation_at or now
             entry.refusals += 1
             window = entry.rotation_at + entry.refusals * SPREAD_S

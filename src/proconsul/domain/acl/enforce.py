@@ -71,15 +71,19 @@ def authorize_all(
     """Returns a response to each request. Raises `DomainError` if one is invalid."""
     named, nameless = _named(authorizer), _nameless(authorizer)
     found = []
-    for ask in requests:
-        access = ask.access.lower()
-        if ask.resource in nameless and access in nameless[ask.resource]:
-            allow = nameless[ask.resource][access]()
-        elif ask.resource in named and access in named[ask.resource]:
-            allow = named[ask.resource][access](ask.segment)
-        elif ask.resource in nameless or ask.resource in named:
-            raise DomainError(f"Invalid access level for {ask.resource} resource: {ask.access}")
+    for request in requests:
+        access = request.access.lower()
+        if request.resource in nameless and access in nameless[request.resource]:
+            allow = nameless[request.resource][access]()
+        elif request.resource in named and access in named[request.resource]:
+            allow = named[request.resource][access](request.segment)
+        elif request.resource in nameless or request.resource in named:
+            raise DomainError(
+                f"Invalid access level for {request.resource} resource: {request.access}"
+            )
         else:
-            raise DomainError(f"Invalid ACL resource requested: {go_quote(ask.resource)}")
-        found.append(ACLAuthorizationResponse(ask.resource, ask.segment, ask.access, allow))
+            raise DomainError(f"Invalid ACL resource requested: {go_quote(request.resource)}")
+        found.append(
+            ACLAuthorizationResponse(request.resource, request.segment, request.access, allow)
+        )
     return found

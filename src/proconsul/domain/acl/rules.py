@@ -1,4 +1,4 @@
-"""Parses the rules in ACL policies (acl/policy.go).
+"""The rules of ACL policies, and how they are merged (acl/policy.go).
 
 `parse_rules` accepts the same texts as Consul's `NewPolicyFromSource`, with its errors. As there, unknown
 keys have no effect, but `PolicyRules.warning` names them. If a rule is written twice, both are kept, and
@@ -120,7 +120,7 @@ def is_level(policy: str, *, or_list: bool = False) -> bool:
 
 
 def takes_precedence(policy: str, other: str) -> bool:
-    """Returns True if level `one` wins over `other` from another policy: deny, write, list, read."""
+    """Returns True if the level `policy` wins over `other` from another policy: deny, write, list, read."""
     return _PRECEDENCE.get(policy.lower(), 0) > _PRECEDENCE.get(other.lower(), 0)
 
 

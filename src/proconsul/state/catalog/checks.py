@@ -71,8 +71,8 @@ def ensure_check(tx: Transaction, check: HealthCheck) -> None:
         _unlink_check(tx, existing)
     key = (node, go_lower(check.check_id))
     t.node_changes(node)
-    if (found := tx.checks_by_service.get(node)) and go_lower(check.service_id) in found:
-        found[go_lower(check.service_id)].append(check.check_id)
+    if (found := tx.checks_by_service.get(node)) is not None:
+        found.setdefault(go_lower(check.service_id), []).append(check.check_id)
     tx.put(tx.group(t.checks, node), key[1], check)
     if check.service_name:
         tx.put(tx.group(t.check_services, go_lower(check.service_name)), key, None)
@@ -128,18 +128,13 @@ def delete_check(tx: Transaction, node: str, check_id: str) -> None:
 def delete_checks_of_instance(tx: Transaction, node: str, service_id: str) -> None:
     """Removes the checks of an instance. Both names are in lower case.
 
-    A node may have thousands of checks, so they are scanned once for all services that the command names.
+    A node may have thousands of checks, so they are scanned once per command.
     """
-    if node not in tx.t.checks:
-        return
-    found = tx.checks_by_service.get(node, {})
-    if service_id not in found:
-        found = tx.checks_by_service[node] = {key: [] for key in (service_id, *tx.service_ids)}
-        for row in tx.t.checks[node].values():
-            if (owner := go_lower(row.service_id)) in found:
-                found[owner].append(row.check_id)
-    check_ids, found[service_id] = found[service_id], []
-    for check_id in check_ids:
+    if (found := tx.checks_by_service.get(node)) is None:
+        found = tx.checks_by_service[node] = {}
+        for row in tx.t.checks.get(node, {}).values():
+            found.setdefault(go_lower(row.service_id), []).append(row.check_id)
+    for check_id in found.pop(service_id, ()):
         check = tx.t.check(node, check_id)  # this command may have deleted or moved it
         if check is not None and go_lower(check.service_id) == service_id:
             delete_check(tx, node, check_id)

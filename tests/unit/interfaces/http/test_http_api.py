@@ -120,9 +120,9 @@ def test_kv_round_trip() -> None:
 def test_a_query_has_only_so_many_parameters() -> None:
     """Each takes microseconds, and 30,000 fit into one URL."""
     api, _ = make()
-    assert get(api, "/v1/agent/checks?" + "a&" * 2047 + "a").status == 200
-    refused = get(api, "/v1/agent/checks?" + "a&" * 2048 + "a")
-    assert (refused.status, refused.body) == (400, b"more than 2048 query parameters")
+    assert get(api, "/v1/agent/checks?" + "a&" * 9999 + "a").status == 200
+    refused = get(api, "/v1/agent/checks?" + "a&" * 10_000 + "a")
+    assert (refused.status, refused.body) == (400, b"more than 10000 query parameters")
 
 
 @pytest.mark.parametrize(("flag", "op"), [("acquire", "lock"), ("release", "unlock")])
