@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from proconsul.acl.remote_rows import Environment, Memory
+from proconsul.acl.remote_rows import Environment, RowCache
 from proconsul.acl.resolver import RootDeniedError, TokenResolver
 from proconsul.acl.settings import AclSettings
 from proconsul.acl.token_rows import NothingKnown
@@ -331,7 +331,7 @@ def test_that_nobody_answers_is_told_once_in_a_while(caplog: pytest.LogCaptureFi
 
 
 def test_invented_tokens_push_no_real_one_out_of_memory() -> None:
-    memory = Memory[str]("token", 30.0, 10, lambda: 0.0)
+    memory = RowCache[str]("token", 30.0, 10, lambda: 0.0)
     memory.put("real", "its row")
     for number in range(100):
         memory.put(f"invented-{number}", None)
