@@ -80,7 +80,7 @@ def _text_of(size: int) -> bytes:
     ("method", "error"),
     [
         ("KVS.Apply", r"raise limits\.kv_max_value_size or limits\.txn_max_req_len on the servers"),
-        ("ACL.TokenBatchRead", r"larger than 8388608"),
+        ("ACL.TokenBatchRead", r"the request of ACL\.TokenBatchRead is larger than 8454144 bytes"),
     ],
 )
 def test_a_caller_that_is_still_sending_a_huge_value_gets_the_reason(
