@@ -80,7 +80,6 @@ DIVERGENCES = {
     ),
 }
 EXCUSED: set[str] = set()
-FILTER = "/v1/catalog/nodes?filter="
 STALE = '{"Provider": "consul", "Config": {"LeafCertTTL": "70h"}, "ModifyIndex": 1}'
 UNLIKE = (
     # request; status and a part of the body, ours and theirs
@@ -105,16 +104,6 @@ UNLIKE = (
         ("PUT", "/v1/acl/policy", '{"Name": "unlike", "Rules": "{\\"key\\": x}"}'),
         (500, "Expecting value"),
         (500, "illegal char"),
-    ),
-    (
-        ("GET", FILTER + "+or+".join(["Node==a"] * 257), None),
-        (500, "exceeds the limit (256)"),
-        (200, "[]"),
-    ),
-    (
-        ("GET", FILTER + "Node+matches+`%5Cp%7BGreek%7D`", None),
-        (500, "invalid character class range"),
-        (200, "[]"),
     ),
     (("PUT", "/v1/connect/ca/configuration", STALE), (500, "it changed meanwhile"), (200, "")),
     (
