@@ -179,7 +179,7 @@ def _watched_fields(datacenter: rows.Datacenter, links: Sequence[rows.Link]) -> 
         *datacenter.gateways,
     ]
     yield datacenter.name, datacenter.view, datacenter.leader
-    ((member.node, member.address) for member in members)
-    ((kind.lag_rows, kind.lag_indexes) for kind in datacenter.replication)
+    yield from ((member.node, member.address) for member in members)
+    yield from ((kind.lag_rows, kind.lag_indexes) for kind in datacenter.replication)
     for row in (datacenter, *members, *datacenter.replication, *links):
         yield row.state, row.problem and row.problem.cause
