@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import uvloop
+from msgspec.structs import replace
 
 from proconsul.agent.agent import Agent
 from proconsul.agent.call_limit import CallLimit
@@ -305,7 +306,7 @@ class _Process:
             self._http.watch(plans)
         agent.anti_entropy.trigger_full()
         await agent.certificates.look()
-        self._config = build.after_reload(old, new)
+        self._config = replace(new, node_id=old.node_id)
 
     def _reload_core(self, new: AgentConfig) -> None:
         """Certificates, log level, limits and gateways."""

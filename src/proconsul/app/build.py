@@ -6,8 +6,6 @@ import ssl
 from collections.abc import Callable
 from pathlib import Path
 
-from msgspec.structs import replace
-
 from proconsul import CONSUL_VERSION
 from proconsul.acl.settings import AclSettings
 from proconsul.agent.cache import CacheOptions
@@ -245,8 +243,3 @@ def definitions(
 def _grpc_tls_port(config: AgentConfig) -> int:
     ports = config.ports
     return ports.grpc if ports.https > 0 and ports.grpc_tls <= 0 else ports.grpc_tls
-
-
-def after_reload(old: AgentConfig, new: AgentConfig) -> AgentConfig:
-    """The configuration after a reload. The node's ID cannot change."""
-    return replace(new, node_id=old.node_id)

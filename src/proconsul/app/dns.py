@@ -18,7 +18,7 @@ from proconsul.interfaces.dns.server import DnsServer
 from proconsul.interfaces.dns.settings import DnsSettings, Recursor
 from proconsul.net.dns_exchange import exchange
 from proconsul.net.dns_server import DnsListener
-from proconsul.util.address import host_port
+from proconsul.util.address import host_port, is_ip
 from proconsul.util.errors import ConfigError
 from proconsul.wire import dns
 
@@ -119,10 +119,8 @@ async def _recursor(text: str) -> Recursor:
         raise ConfigError(
             f"recursors: Invalid recursor address: {text}: {error}; give address or address:port"
         ) from None
-    try:
+    if is_ip(host):
         return str(ipaddress.ip_address(host)), port
-    except ValueError:
-        pass
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError) as error:

@@ -17,6 +17,7 @@ import msgspec
 from msgspec import Struct
 
 from proconsul.agent.checks.network import ProbeError, http_probe
+from proconsul.agent.checks.scripts import OutputTail
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.watches import WatchError, WatchPlan, WatchProgress, parse_watch
 from proconsul.interfaces.http.api import HttpApi
@@ -170,7 +171,7 @@ class Watches:
                 await asyncio.sleep(QUERY_RETRY_S)
                 continue
             if (body := await _news(progress, response)) is not None:
-                await _tell(plan, body, _index(response))
+                await _run_handler(plan, body, _index(response))
 
     async def _fetch(self, watch: WatchPlan, query: dict[str, Any]) -> Response:
         if watch.datacenter:
@@ -217,12 +218,11 @@ async def _news(progress: WatchProgress, response: Response) -> bytes | None:
     return to_json(payload) + b"\n" if is_news else None
 
 
-async def _tell(plan: Plan, body: bytes, index: int) -> None:
+async def _run_handler(plan: Plan, body: bytes, index: int) -> None:
     if isinstance(plan.handler, HttpHandler):
-        await _tell_url(plan.handler, body, index)
+        await _call_url(plan.handler, body, index)
         return
-    words = " ".join(plan.handler)
-    shown = redact_credentials(str(words))
+    shown = redact_credentials(" ".join(plan.handler))
     try:
         command = await start_command(
             plan.handler, stdin=body, environment={"CONSUL_INDEX": str(index)}
@@ -230,22 +230,19 @@ async def _tell(plan: Plan, body: bytes, index: int) -> None:
     except CommandFailed as error:
         log.error("Failed to run watch handler: watch_handler=%s error=%s", shown, error)
         return
-    kept, size = b"", 0
+    tail = OutputTail(OUTPUT_BYTES)
     async with command:
         async for chunk in command.output(OUTPUT_BYTES, COMMAND_S, COMMAND_S):
-            kept, size = (kept + chunk)[-OUTPUT_BYTES:], size + len(chunk)
+            tail.add(chunk)
         status = await command.status()
     if status:
         log.error(
             "Failed to run watch handler: watch_handler=%s error=exit status %d", shown, status
         )
-    output = kept.decode("utf-8", "replace")
-    if size > len(kept):
-        output = f"Captured {len(kept)} of {size} bytes\n...\n{output}"
-    log.debug("watch handler output: watch_handler=%s output=%s", shown, output)
+    log.debug("watch handler output: watch_handler=%s output=%s", shown, tail.text())
 
 
-async def _tell_url(handler: HttpHandler, body: bytes, index: int) -> None:
+async def _call_url(handler: HttpHandler, body: bytes, index: int) -> None:
     headers = {
         "User-Agent": ["Consul watch"],
         "Content-Type": ["application/json"],

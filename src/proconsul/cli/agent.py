@@ -11,7 +11,7 @@ from proconsul.cli.command import Command, err, out
 from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.agent_flags import agent_flags
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
-from proconsul.config.load import load_parsed
+from proconsul.config.load import load_config
 from proconsul.config.model import AgentConfig
 from proconsul.config.node_id import resolve_node_id
 from proconsul.util.errors import ConfigError
@@ -20,7 +20,7 @@ from proconsul.util.errors import ConfigError
 def run(parsed: Parsed) -> int:
     """Runs until the agent ends, and returns its exit status."""
     try:
-        config, warnings = load_parsed(parsed)
+        config, warnings = load_config(parsed.argv)
         node_id = resolve_node_id(config)
     except (ConfigError, OSError) as error:
         raise CommandError(f"==> {error}") from None

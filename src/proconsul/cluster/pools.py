@@ -7,13 +7,14 @@ pool into the WAN pool instead (`agent/router/serf_flooder.go`).
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import ClassVar
 
 from msgspec import Struct
 
+from proconsul.cluster.retry_join import JoinFunction
 from proconsul.gossip import keyring_file
 from proconsul.gossip.core.memberlist import MemberlistConfig
 from proconsul.gossip.core.serf import Member, SerfConfig
@@ -99,8 +100,6 @@ log = logging.getLogger("proconsul.server")
 FLOOD_S = 60.0
 """How often to look, in addition to every change of the LAN pool."""
 
-PoolJoin = Callable[[Sequence[str]], Awaitable[int]]
-
 
 class LanServer(Struct, frozen=True):
     """An alive server of the LAN pool, and the address of its WAN gossip according to its tags."""
@@ -123,7 +122,7 @@ def missing(lan: Iterable[LanServer], wan_alive: Collection[str], datacenter: st
     return out
 
 
-async def flood_join(addresses: Iterable[str], join: PoolJoin) -> int:
+async def flood_join(addresses: Iterable[str], join: JoinFunction) -> int:
     """Joins each address. The next round repeats failures. Returns how many succeeded."""
     joined = 0
     for address in addresses:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from proconsul import VERSION
 from proconsul.cluster.identity import Identity
-from proconsul.cluster.server_meta import parse_server
+from proconsul.cluster.server_members import server_of
 from proconsul.gossip.core.serf import Member, MemberStatus
 
 PROTOCOL_VERSION = 2
@@ -76,6 +76,6 @@ def lan_merge(identity: Identity) -> Callable[[Sequence[Member]], str | None]:
 def wan_merge(members: Iterable[Member]) -> str | None:
     """Checks members of the WAN pool, which is only for servers. Returns an error text or None."""
     for member in members:
-        if parse_server(member.name, member.address[0], member.tags) is None:
+        if server_of(member) is None:
             return f"Member '{member.name}' is not a server"
     return None

@@ -29,7 +29,7 @@ class AddressBuilder(Struct, frozen=True):
     interfaces: Callable[[], list[sockaddr.Interface]] = sockaddr.interfaces
 
     def fail(self, key: str, message: str, remedy: str) -> SettingError:
-        return SettingError(message, key=key, source=self.merged.origin(key), remedy=remedy)
+        return self.merged.error(key, message, remedy)
 
     def expand_strings(self, key: str) -> tuple[str, ...]:
         """Returns a list whose items may be templates. They need not be addresses."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import binascii
 import ipaddress
 from collections.abc import Callable
 from typing import Any, TypeVar
@@ -26,7 +25,6 @@ from proconsul.config.definitions import (
     service_body,
     without_later_settings,
 )
-from proconsul.config.errors import SettingError
 from proconsul.config.merge import Merged, merge
 from proconsul.util import defaults
 from proconsul.util.naming import go_name
@@ -35,10 +33,6 @@ from proconsul.util.section import Section
 _UNLIMITED = 1 << 62
 """Go's value for a negative number of log entries, approximately."""
 _ZEROS = {"bool": False, "str": "", "int": 0, "float": 0.0, "tuple": (), "Mapping": {}}
-_PORTS = (
-    "dns", "http", "https", "grpc", "grpc_tls", "serf_lan", "serf_wan", "server", "sidecar_min_port",
-    "sidecar_max_port", "expose_min_port", "expose_max_port",
-)  # fmt: skip
 
 
 Kind = TypeVar("Kind", bound=Section)
@@ -79,9 +73,6 @@ class Builder:
         self._interfaces = interfaces
         self._hostname = hostname
         self._defaults = merge([default_source()])
-
-    def _fail(self, key: str, message: str, remedy: str) -> SettingError:
-        return SettingError(message, key=key, source=self._m.origin(key), remedy=remedy)
 
     def _either(self, *names: str, default: Any = "") -> Any:
         """Returns a setting with several spellings, the newest first.
@@ -188,10 +179,10 @@ class Builder:
 
     def _ports(self) -> model.Ports:
         values: dict[str, int] = {}
-        for name in _PORTS:
+        for name in model.Ports.__struct_fields__:
             port = self._m.get(f"ports.{name}")
             if port > 65535:
-                raise self._fail(
+                raise self._m.error(
                     f"ports.{name}",
                     f"ports.{name}: invalid port: {port}",
                     "Give a port between 1 and 65535, or -1 to disable it",
@@ -199,7 +190,7 @@ class Builder:
             values[name] = port if port > 0 else -1
         for name in ("sidecar", "expose"):
             if values[f"{name}_max_port"] < values[f"{name}_min_port"]:
-                raise self._fail(
+                raise self._m.error(
                     f"ports.{name}_min_port",
                     f"{name}_min_port must be less than {name}_max_port",
                     "To disable, set both to zero",
@@ -239,7 +230,7 @@ class Builder:
                 out.append(str(ipaddress.ip_network(text.strip(), strict=False)))
             except ValueError:
                 name = key.rpartition(".")[2]
-                raise self._fail(
+                raise self._m.error(
                     key, f"{name}: invalid cidr: {text}", 'Write it as "192.168.1.0/24"'
                 ) from None
         return tuple(out)
@@ -248,7 +239,7 @@ class Builder:
         get = self._m.get
         multiplier = get("performance.raft_multiplier")
         if not 1 <= multiplier <= MAX_RAFT_MULTIPLIER:
-            raise self._fail(
+            raise self._m.error(
                 "performance.raft_multiplier",
                 f"performance.raft_multiplier cannot be {multiplier}. Must be between 1 and"
                 f" {MAX_RAFT_MULTIPLIER}",
@@ -290,12 +281,12 @@ class Builder:
             remedy = "Create a key with: proconsul keygen"
             try:
                 key = base64.b64decode(text, validate=True)
-            except (binascii.Error, ValueError):
-                raise self._fail(
+            except ValueError:
+                raise self._m.error(
                     "encrypt", "encrypt has invalid key: illegal base64 data", remedy
                 ) from None
             if len(key) not in (16, 24, 32):
-                raise self._fail(
+                raise self._m.error(
                     "encrypt",
                     f"encrypt has invalid key: key size must be 16, 24 or 32 bytes, got {len(key)}",
                     remedy,
@@ -444,7 +435,6 @@ class Builder:
 
 
 _CA_KEYS = {
-    "private_key": "PrivateKey",
     "root_pki_path": "RootPKIPath",
     "intermediate_pki_path": "IntermediatePKIPath",
     "existing_arn": "ExistingARN",

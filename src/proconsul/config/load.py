@@ -43,27 +43,11 @@ def load_config(
 
     It only reads files and writes nothing. If this machine lacks something, that is an error only with
     `to_run_here`, and otherwise a warning. Raises ConfigError.
-    """
-    return load_parsed(
-        goflags.parse(agent_flags(), argv),
-        interfaces=interfaces,
-        hostname=hostname,
-        to_run_here=to_run_here,
-    )
-
-
-def load_parsed(
-    parsed: goflags.Parsed,
-    *,
-    interfaces: Callable[[], list[sockaddr.Interface]] = sockaddr.interfaces,
-    hostname: Callable[[], str] = socket.gethostname,
-    to_run_here: bool = True,
-) -> Loaded:
-    """Does the same as `load_config`, for flags that are already parsed.
 
     Later sources override earlier ones, in this order: defaults, -dev, list flags, files in the given order,
     other flags, -hcl fragments.
     """
+    parsed = goflags.parse(agent_flags(), argv)
     if parsed.args:
         raise goflags.FlagError(f"Unexpected extra arguments: [{' '.join(parsed.args)}]")
     format_ = parsed["config-format"]

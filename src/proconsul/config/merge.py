@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from proconsul.config.decode import Tree
+from proconsul.config.errors import SettingError
 from proconsul.config.schema import ROOT
 from proconsul.config.sources import ConfigSource
 
@@ -36,6 +37,10 @@ class Merged:
             return self._origins[path]
         below = [v for k, v in self._origins.items() if k.startswith((path + ".", path + "["))]
         return below[-1] if below else ""
+
+    def error(self, key: str, message: str, remedy: str) -> SettingError:
+        """Returns the error for a wrong setting, with the source that set it."""
+        return SettingError(message, key=key, source=self.origin(key), remedy=remedy)
 
     def add(self, source: ConfigSource) -> None:
         """Merges another source, which overrides earlier ones."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from proconsul.config.errors import SettingError
 from proconsul.config.merge import Merged
 from proconsul.config.model import AgentConfig
 
@@ -27,7 +26,5 @@ def _check(key: str, entry: str, merged: Merged) -> None:
     try:
         installed_discover().provider(entry)
     except DiscoveryError as error:
-        raise SettingError(
-            str(error), key=key, source=merged.origin(key),
-            remedy="Write it as provider=NAME key=value key=\"value with spaces\"",
-        ) from None  # fmt: skip
+        remedy = 'Write it as provider=NAME key=value key="value with spaces"'
+        raise merged.error(key, str(error), remedy) from None

@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping
-from functools import partial
 from typing import Any, NamedTuple, TypeAlias
 
 Function: TypeAlias = tuple[int, Callable[..., Any]]
@@ -86,7 +85,7 @@ class _Parser:
         """Returns everything up to `end`, `else` or the end of the text, and the word that ended it."""
         found: list[_Part] = []
         for literal, action in self._chunks:
-            found.append(partial(_literal, literal))
+            found.append(_constant(literal))
             if action is None:
                 return _joined(found), ""
             if action.startswith("/*"):
@@ -244,10 +243,6 @@ class _Parser:
 
 def _joined(parts: list[_Part]) -> _Part:
     return lambda scope: "".join(part(scope) for part in parts)
-
-
-def _literal(text: str, _: _Scope) -> str:
-    return text
 
 
 def _constant(value: Any) -> _Value:

@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from proconsul.config.errors import SettingError
 from proconsul.config.merge import Merged
 from proconsul.config.schema import FIXED
 
@@ -98,9 +97,7 @@ def check_supported(merged: Merged, warnings: list[str]) -> None:
         remedy = UNSUPPORTED[key]
         if others:
             remedy += f". Not supported either: {', '.join(others)}"
-        raise SettingError(
-            f"{key} is not supported yet", key=key, source=merged.origin(key), remedy=remedy
-        )
+        raise merged.error(key, f"{key} is not supported yet", remedy)
     idle = [
         f"{key} ({why})" for key, why in WITHOUT_EFFECT.items() if _is_enabled(_value(merged, key))
     ]

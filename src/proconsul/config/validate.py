@@ -13,7 +13,6 @@ import resource
 from collections.abc import Iterable
 
 from proconsul.config import auto_encrypt, tls
-from proconsul.config.errors import SettingError
 from proconsul.config.merge import Merged
 from proconsul.config.model import AgentConfig, ListenAddress
 from proconsul.config.providers import check_providers
@@ -41,7 +40,7 @@ class _Rules:
 
     def refuse(self, when: bool, key: str, message: str, remedy: str) -> None:
         if when:
-            raise SettingError(message, key=key, source=self._m.origin(key), remedy=remedy)
+            raise self._m.error(key, message, remedy)
 
     def refuse_here(self, when: bool, key: str, message: str, remedy: str) -> None:
         """Refuses a problem of this machine.

@@ -200,9 +200,7 @@ class GatewayLocator:
     def known(self, datacenter: str) -> list[Gateway]:
         """Returns all gateways that may lead to `datacenter`, in stable order, preferred sources first."""
         local = [Gateway(address, GatewaySource.CATALOG) for address in self._local]
-        if datacenter != self.primary:
-            return local
-        if self.datacenter == self.primary:
+        if datacenter != self.primary or self.datacenter == self.primary:
             return local
         direct = [Gateway(address, GatewaySource.REPLICATED) for address in self._replicated] + [
             Gateway(address, GatewaySource.CONFIGURED)
@@ -231,9 +229,8 @@ class GatewayLocator:
         datacenter within `FAILURE_MEMORY_S` come last, the oldest failure first.
         """
         ranked = self.known(datacenter)
-        tier = {g: self._tier(g) for g in ranked}
         self._rng.shuffle(ranked)
-        return sorted(ranked, key=lambda g: (self._failed_at(g, datacenter, now), tier[g]))
+        return sorted(ranked, key=lambda g: (self._failed_at(g, datacenter, now), self._tier(g)))
 
     def is_failed(self, gateway: Gateway, datacenter: str, now: float) -> bool:
         """Returns True if the last dial through it towards `datacenter` failed within `FAILURE_MEMORY_S`."""
@@ -302,4 +299,4 @@ class GatewayLocator:
 
 
 def _render(found: Iterable[Address]) -> str:
-    return ", ".join(str(Gateway(address)) for address in found) or "none"
+    return ", ".join(map(host_port, found)) or "none"

@@ -12,6 +12,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import NamedTuple, Protocol, TypeVar
 
 from msgspec import Struct
@@ -190,9 +191,7 @@ class Replicator:
         """`name` is the logger's name below `proconsul.replication`. `wall` returns Unix seconds."""
         limits = limits or RateLimits()
         self._log = logging.getLogger(f"proconsul.replication.{name}")
-        self._round_once: Callable[[str], Awaitable[None]] = lambda token: self._round(
-            replica, token
-        )
+        self._round_once = partial(self._round, replica)
         self._source, self._metrics, self._wall = source, metrics, wall
         self._prefix = metrics_prefix or f"consul.leader.replication.{name.replace('_', '-')}"
         self._limiter = RateLimiter(limits.rounds_per_s, limits.rounds_burst)
@@ -219,9 +218,7 @@ class Replicator:
                 else:
                     backoff.reset()
         finally:
-            status.running = (
-                False  # of this run only: the next term may have replaced `self.status`
-            )
+            status.running = False  # the next term may have replaced `self.status`
 
     async def _round(self, replica: Replica[Rows], token: str) -> None:
         status, fetched = self.status, None
@@ -247,9 +244,8 @@ class Replicator:
         if not last:
             self._verified = token, await verify(token) if verify else None
         index, rows = await replica.fetch(last, token)
-        if (
-            last and index == last
-        ):  # Consul answers like this at a restore, with the rows from before it
+        # At a restore, Consul returns the same index and the rows from before it.
+        if last and index == last:
             index, rows = await replica.fetch(0, token)
         if index < last:
             self._log.warning(

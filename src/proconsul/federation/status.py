@@ -31,7 +31,7 @@ ServerName, Names and ALPN. Times are in RFC 3339.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Coroutine, Sequence
 from functools import partial
 from typing import Any, Protocol
 
@@ -59,7 +59,8 @@ from proconsul.federation.status_diagnosis import Diagnosis
 from proconsul.federation.status_probe import FederationProber, ProbeOutcome
 from proconsul.federation.status_rows import replication_json, state_json, unusable_json
 from proconsul.rpc.dialer import Destination, Dialer
-from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.scope import run_concurrently
+from proconsul.util.address import host_port
 from proconsul.util.defaults import STATUS_S
 
 SERVERS_MAX = 16
@@ -158,8 +159,9 @@ async def gather(
     names = {state.datacenter for state in server.states()}
     names |= {server.datacenter, server.primary_datacenter}
     members = _by_datacenter(server.wan_servers(), names)
-    rows = await concurrently(
-        [_Datacenter(server, prober, name, members[name]).report for name in sorted(members)]
+    rows = await run_concurrently(
+        "federation-status",
+        [_Datacenter(server, prober, name, members[name]).report() for name in sorted(members)],
     )
     locator = server.locator
     return {
@@ -184,13 +186,6 @@ def _by_datacenter(servers: Sequence[WanServer], names: set[str]) -> dict[str, l
             if len(listed) < SERVERS_MAX:
                 listed.append(member)
     return found
-
-
-async def concurrently(calls: Sequence[Callable[[], Any]]) -> list[Any]:
-    """Runs all calls at the same time. Returns their results in the order of the calls."""
-    async with TaskScope("federation-status") as scope:
-        tasks = [scope.spawn(str(index), call()) for index, call in enumerate(calls)]
-        return [await task for task in tasks]
 
 
 class _Datacenter:
@@ -223,13 +218,13 @@ class _Datacenter:
     async def report(self) -> dict[str, Any]:
         """Probes the datacenter, and probes more if the results do not explain a failure."""
         name, prober, server = self.name, self._prober, self._server
-        calls: list[Callable[[], Any]] = [
-            lambda: prober.timed(lambda until: server.leader_of(name, until))
+        calls: list[Coroutine[Any, Any, Any]] = [
+            prober.timed(partial(server.leader_of, name)),
+            self._check_permissions(),
+            *(prober.gateway(gateway, name) for gateway in self._gateways),
+            *(prober.server(Destination(name, m.node, m.address)) for m in self._members),
         ]
-        calls.append(self._check_permissions)
-        calls += [partial(prober.gateway, gateway, name) for gateway in self._gateways]
-        calls += [partial(self._ask_server, member) for member in self._members]
-        (leader, whole_route), refused, *rest = await concurrently(calls)
+        (leader, whole_route), refused, *rest = await run_concurrently("federation-status", calls)
         through: list[ProbeOutcome] = rest[: len(self._gateways)]
         direct: list[ProbeOutcome] = rest[len(self._gateways) :]
         remote: list[tuple[Gateway, ProbeOutcome]] = []
@@ -251,7 +246,7 @@ class _Datacenter:
             "Servers": [
                 {
                     "Node": m.node,
-                    "Address": str(Gateway(m.address)),
+                    "Address": host_port(m.address),
                     "Status": m.status,
                     **o.as_json(),
                 }
@@ -270,10 +265,6 @@ class _Datacenter:
         if self._is_own:
             return self._server.local_gateways()
         return self._state.mesh_gateways or () if self._state is not None else ()
-
-    async def _ask_server(self, member: WanServer) -> ProbeOutcome:
-        to = Destination(self.name, member.node, member.address)
-        return await self._prober.server(to)
 
     async def _check_permissions(self) -> Failure | None:
         """Returns a failure if the primary denies us permissions that the federation needs."""
@@ -305,11 +296,11 @@ class _Datacenter:
         ]
         local = [g for g in silent if g.source is GatewaySource.CATALOG and not self._is_own]
         remote = [] if self._is_own else self._remote()
-        calls = [partial(self._prober.gateway, g, self._server.datacenter) for g in local]
-        calls += [partial(self._prober.gateway, g, self.name) for g in remote]
-        answers: list[ProbeOutcome] = await concurrently(calls)
-        home = dict(zip(local, answers, strict=False))
-        beyond = list(zip(remote, answers[len(local) :], strict=True))
+        calls = [self._prober.gateway(g, self._server.datacenter) for g in local]
+        calls += [self._prober.gateway(g, self.name) for g in remote]
+        outcomes = await run_concurrently("federation-status", calls)
+        home = dict(zip(local, outcomes, strict=False))
+        beyond = list(zip(remote, outcomes[len(local) :], strict=True))
         diagnosed = [
             self._diagnosis.gateway(gateway, outcome, home.get(gateway), beyond)
             for gateway, outcome in zip(self._gateways, through, strict=True)

@@ -239,7 +239,7 @@ def is_denial(reason: str) -> bool:
 
 
 def denied(primary: str, access: str, reason: str, *, has_token: bool) -> Failure:
-    """The primary does not allow our server `operator = "<right>"` on federation states."""
+    """The primary does not allow our server `operator = "<access>"` on federation states."""
     wanted = f"a token of {primary} with {TOKEN_RULES}"
     if not has_token:
         problem = "no replication token is set here"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 from msgspec import Struct
@@ -79,21 +80,14 @@ class FederationProber:
 
     async def server(self, to: Destination) -> ProbeOutcome:
         """Pings one server over the route of normal calls."""
-
-        async def dial(until: float) -> Stream:
-            return await self._dialer.dial(to, Purpose.RPC_SINGLE, until)
-
-        return await self._ping(dial, to.datacenter)
+        return await self._ping(partial(self._dialer.dial, to, Purpose.RPC_SINGLE), to.datacenter)
 
     async def gateway(self, gateway: Gateway, datacenter: str) -> ProbeOutcome:
         """Pings any server of `datacenter` through this gateway only."""
         connect = self._connect
         assert connect is not None, "there are no gateways without federation"
         name = server_name(datacenter, self._domain)
-
-        async def dial(until: float) -> Stream:
-            return await connect(gateway.address, name, Purpose.RPC_SINGLE.alpn, until)
-
+        dial = partial(connect, gateway.address, name, Purpose.RPC_SINGLE.alpn)
         return await self._ping(dial, datacenter)
 
     async def timed(self, call: Callable[[float], Awaitable[str]]) -> tuple[str, ProbeOutcome]:

@@ -84,13 +84,19 @@ class WanTransport:
     ) -> None:
         """Begins to receive, from the plain transport and through `ingest_packets` and `ingest_stream`."""
         self._on_packet, self._on_stream = on_packet, on_stream
-        if self._routed is None:
+        if (routed := self._routed) is None:
             await self._inner.start(on_packet, on_stream)
-        else:
-            heard = self._routed.heard
-            await self._inner.start(
-                _reporting_source(on_packet, heard), _reporting_stream_source(on_stream, heard)
-            )
+            return
+
+        def on_direct_packet(data: bytes, source: Address) -> None:
+            routed.heard(source[0])
+            on_packet(data, source)
+
+        async def on_direct_stream(stream: Stream) -> None:
+            routed.heard(stream.peer.address[0])
+            await on_stream(stream)
+
+        await self._inner.start(on_direct_packet, on_direct_stream)
 
     def send_packet(self, node: str, address: Address, data: bytes) -> None:
         """Queues one packet and never blocks. Like a datagram, it is lost if it cannot be delivered."""
@@ -203,26 +209,6 @@ class WanTransport:
         """Closes all connections and the plain transport."""
         await self._scope.aclose()
         await self._inner.aclose()
-
-
-def _reporting_source(
-    on_packet: Callable[[bytes, Address], None], heard: Callable[[str], None]
-) -> Callable[[bytes, Address], None]:
-    def receive(data: bytes, source: Address) -> None:
-        heard(source[0])
-        on_packet(data, source)
-
-    return receive
-
-
-def _reporting_stream_source(
-    on_stream: Callable[[Stream], Awaitable[None]], heard: Callable[[str], None]
-) -> Callable[[Stream], Awaitable[None]]:
-    async def receive(stream: Stream) -> None:
-        heard(stream.peer.address[0])
-        await on_stream(stream)
-
-    return receive
 
 
 class _PacketPeer:

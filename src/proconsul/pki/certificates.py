@@ -101,7 +101,7 @@ def load_key(pem: str) -> PrivateKey:
         raise CertificateError(
             "private key cannot be read: give it unencrypted, in PEM (EC, RSA or PKCS#8)"
         ) from None
-    if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
+    if not isinstance(key, PrivateKey):
         raise CertificateError("private key is neither EC nor RSA")
     return key
 
@@ -211,7 +211,7 @@ def public_key_of(certificate: x509.Certificate) -> PublicKey:
         public = certificate.public_key() if is_known else None
     except _UNREADABLE as error:
         raise CertificateError(f"unsupported key type: {error}") from error
-    if not isinstance(public, ec.EllipticCurvePublicKey | rsa.RSAPublicKey):
+    if not isinstance(public, PublicKey):
         raise CertificateError("unsupported key type")
     return public
 
@@ -261,13 +261,13 @@ def load_request(pem: str) -> tuple[x509.CertificateSigningRequest, PublicKey]:
             )
         public = request.public_key() if _is_ec_or_rsa(encoded, _ALGORITHM_IN_REQUEST) else None
         proved = False
-        if isinstance(public, ec.EllipticCurvePublicKey | rsa.RSAPublicKey):
+        if isinstance(public, PublicKey):
             proved = request.is_signature_valid
             uris_of(request)
             _ = request.subject
     except _UNREADABLE as error:
         raise SigningRequestError(f"incoming CSR cannot be read: {error}") from error
-    if not isinstance(public, ec.EllipticCurvePublicKey | rsa.RSAPublicKey):
+    if not isinstance(public, PublicKey):
         raise SigningRequestError("incoming CSR has a key that is neither EC nor RSA")
     if not proved:
         raise SigningRequestError("incoming CSR is not signed by the key that it holds")

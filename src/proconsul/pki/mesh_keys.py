@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import secrets
-from typing import TypeAlias
 
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
-MeshKey: TypeAlias = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
+from proconsul.pki.certificates import PrivateKey
 
 _CURVES: dict[int, type[ec.EllipticCurve]] = {
     224: ec.SECP224R1,
@@ -19,7 +18,7 @@ _PUBLIC_EXPONENT = 65537
 _BASE_36 = "0123456789abcdefghijklmnopqrstuvwxyz"
 
 
-def generate(key_type: str = "ec", bits: int = 256) -> MeshKey:
+def generate(key_type: str = "ec", bits: int = 256) -> PrivateKey:
     """Returns a new key. RSA takes up to several seconds, so call it on a thread.
 
     Raises ValueError for a type or size that `domain.ca_config` would have refused.

@@ -9,11 +9,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, Self, TypeVar
 
+T = TypeVar("T")
 log = logging.getLogger("proconsul.supervisor")
 
 RESTART_DELAY_S_MIN = 0.1
@@ -117,3 +118,10 @@ class TaskScope:
         trace: TracebackType | None,
     ) -> None:
         await self.aclose()
+
+
+async def run_concurrently(name: str, calls: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
+    """Runs the calls in a scope called `name`, and returns their results in order."""
+    async with TaskScope(name) as scope:
+        tasks = [scope.spawn(str(index), call) for index, call in enumerate(calls)]
+        return [await task for task in tasks]

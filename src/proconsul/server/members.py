@@ -180,7 +180,7 @@ class MemberReconciler:
             return
         meta = server_of(member)
         if meta is not None:
-            await self._raft_members.left(meta)
+            await self._raft_members.gone(meta.id)
         await self._deregister(member.name, reason)
 
     async def _reaped(self, node: str) -> None:

@@ -1,6 +1,6 @@
 """Measures the machine for `telemetry.enable_host_metrics`, under the names that later Consul versions use.
 
-The figures come from proc(5) and statvfs(3). `runtime` measures the agent's own process.
+The figures come from proc(5) and statvfs(3). `runtime_metrics` measures the agent's own process.
 """
 
 from __future__ import annotations

@@ -97,12 +97,6 @@ def unpack_text(data: bytes | memoryview) -> Any:
     return _unpack_whole(data, len(data), raw=False)
 
 
-def unpack_first(data: bytes, *, items_max: int = _ITEMS_MAX) -> tuple[Any, int]:
-    """Decodes the first value in `data`. Returns it and the offset after it."""
-    end = size_of_first(data)
-    return _unpack_whole(memoryview(data)[:end], items_max), end
-
-
 def unpack_small(data: bytes, items_max: int) -> Any:
     """Does the same as `unpack` for a message of gossip or Raft, which has few lists and maps."""
     if items_max > _ITEMS_TRUSTED and size_of_first(data) != len(data):

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from proconsul.wire import raft
-from proconsul.wire.msgpack import unpack, unpack_first
+from proconsul.wire.msgpack import size_of_first, unpack
 
 HERE = Path(__file__).parent
 MESSAGES = {
@@ -27,8 +27,8 @@ def test_round_trip(name: str) -> None:
     assert raft.encode_request(request) == wire
 
     answer = bytes.fromhex(MESSAGES[name]["response"])
-    error, offset = unpack_first(answer)
-    assert error == b""
+    offset = size_of_first(answer)
+    assert unpack(answer[:offset]) == b""
     response = raft.decode_response(request, unpack(answer[offset:]))
     assert raft.encode_response(response) == answer
 

@@ -26,7 +26,7 @@ from proconsul.rpc.snapshot_stream import (
 )
 from proconsul.runtime.clients import client
 from proconsul.testing import virtual_time
-from proconsul.wire.msgpack import unpack_first
+from proconsul.wire.msgpack import size_of_first
 
 TO = Destination("dc1", "s1", ("127.0.0.1", 8300))
 BIG = [bytes([i]) * 100_000 for i in range(8)]
@@ -206,7 +206,7 @@ def test_a_header_that_is_none_gets_a_response(sent: bytes) -> None:
         while part := await one.read():
             data += part
         await serving
-        _, end = unpack_first(data)
+        end = size_of_first(data)
         assert decode(data[:end], SnapshotResponse).error.startswith("failed to decode request: ")
         assert end == len(data)
 
@@ -226,7 +226,7 @@ def test_the_header_may_come_in_pieces_and_with_the_body() -> None:
         while part := await one.read():
             response += part
         await serving
-        _, end = unpack_first(response)
+        end = size_of_first(response)
         assert decode(response[:end], SnapshotResponse).index == 4
         assert response[end:] == b"".join(BIG)
 

@@ -14,7 +14,7 @@ _NESTED_ANNOUNCEMENTS = b"\xdd\x00\x00\xff\xff" * 1000
 
 
 @pytest.mark.parametrize(
-    "decode", [msgpack.unpack, msgpack.unpack_first], ids=["unpack", "unpack_first"]
+    "decode", [msgpack.unpack, msgpack.size_of_first], ids=["unpack", "size_of_first"]
 )
 def test_announced_lists_are_not_allocated(decode: object) -> None:
     assert callable(decode)
@@ -28,9 +28,9 @@ def test_announced_lists_are_not_allocated(decode: object) -> None:
 
 
 def test_the_first_value_and_where_it_ends() -> None:
-    assert msgpack.unpack_first(b"\x92\x01\xa1arest") == ([1, b"a"], 4)
+    assert msgpack.size_of_first(b"\x92\x01\xa1arest") == 4
     with pytest.raises(WireError, match="truncated"):
-        msgpack.unpack_first(b"\x92\x01")
+        msgpack.size_of_first(b"\x92\x01")
 
 
 def test_trailing_bytes_and_too_many_items_are_refused() -> None:

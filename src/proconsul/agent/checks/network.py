@@ -48,8 +48,6 @@ async def tcp_probe(
             await converse(host, port, context, server_name, lambda *_: asyncio.sleep(0))
     except TimeoutError:
         raise ProbeError(f"dial tcp {target}: i/o timeout") from None
-    except ssl.SSLError as error:
-        raise ProbeError(f"dial tcp {target}: {error}") from error
     except OSError as error:
         raise ProbeError(_dial_failure(target, error)) from error
 

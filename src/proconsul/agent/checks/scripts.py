@@ -30,7 +30,7 @@ class ScriptTimeoutError(ProbeError):
     """The script ran too long and was killed, with everything it had started."""
 
 
-class _Tail:
+class OutputTail:
     """The last bytes of an output, and its total length."""
 
     def __init__(self, size: int) -> None:
@@ -51,7 +51,7 @@ class _Tail:
 
 def captured(data: bytes, size: int) -> str:
     """Returns the end of `data` in the same form as a script's output."""
-    tail = _Tail(size)
+    tail = OutputTail(size)
     tail.add(data)
     return tail.text()
 
@@ -62,7 +62,7 @@ async def run_script(args: Sequence[str], timeout_s: float, output_max: int) -> 
         command = await start_command(args)
     except CommandFailed as error:
         raise ProbeError(_start_failure(args[0], error.__cause__)) from error
-    tail = _Tail(output_max)
+    tail = OutputTail(output_max)
     reading = asyncio.ensure_future(_read(command, tail))  # noqa: TID251 - awaited below
     try:
         async with command:
@@ -78,7 +78,7 @@ async def run_script(args: Sequence[str], timeout_s: float, output_max: int) -> 
     return ScriptResult(status, tail.text())
 
 
-async def _read(command: RunningCommand, tail: _Tail) -> None:
+async def _read(command: RunningCommand, tail: OutputTail) -> None:
     while data := await command.read(BUFFER_BYTES):
         tail.add(data)
 

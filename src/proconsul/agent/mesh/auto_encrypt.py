@@ -19,13 +19,15 @@ from msgspec.structs import replace
 
 from proconsul.agent.cache import Cache
 from proconsul.agent.mesh.leaf import LeafManager
-from proconsul.agent.mesh.leaf_request import LOCAL_ADDRESSES, LOCAL_NAMES, LeafRequest
+from proconsul.agent.mesh.leaf_request import (
+    LeafRequest,
+    signing_request,
+)
 from proconsul.agent.mesh.roots import mesh_roots
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.rate import Backoff
 from proconsul.domain.base import decode, encode
 from proconsul.domain.connect import CASignRequest, IndexedCARoots, IssuedCert, SignedResponse
-from proconsul.domain.spiffe import AgentId
 from proconsul.net.tls_config import AutoTls, TlsContexts
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.insecure import InsecureCaller
@@ -69,7 +71,8 @@ class AutoEncrypt:
 
     async def obtain(self) -> None:
         """Ask the servers until one gives a certificate."""
-        key_pem, csr = await asyncio.to_thread(self._request)
+        request = self._leaf_request()
+        key_pem, csr = await asyncio.to_thread(signing_request, request, UNKNOWN_TRUST_DOMAIN)
         delay = RETRY_S_MIN
         while (found := await self._attempt(csr)) is None:
             await asyncio.sleep(delay * self._rng.uniform(0.75, 1.25))
@@ -88,19 +91,6 @@ class AutoEncrypt:
             )
         )
         log.info("automatically upgraded to TLS")
-
-    def _request(self) -> tuple[str, str]:
-        from proconsul.pki.ca import Subject, leaf_request
-        from proconsul.pki.certificates import key_pem_of
-        from proconsul.pki.mesh_keys import generate
-
-        settings, key = self._settings, generate()
-        identity = settings.identity
-        mine = AgentId(UNKNOWN_TRUST_DOMAIN, identity.datacenter, identity.node_name)
-        names = (*LOCAL_NAMES, *settings.dns_names)
-        addresses = (*LOCAL_ADDRESSES, *settings.addresses)
-        subject = Subject(mine.common_name, mine.uri, names, addresses)
-        return key_pem_of(key), leaf_request(subject, key)
 
     async def _attempt(self, csr: str) -> SignedResponse | None:
         settings = self._settings
@@ -134,7 +124,7 @@ class AutoEncrypt:
         """The present certificate and CAs."""
         return self._tls.auto
 
-    # -- ever after ------------------------------------------------------------------------
+    # -- renewal ---------------------------------------------------------------------------
 
     def start(self, leaves: LeafManager, cache: Cache, scope: TaskScope) -> None:
         """Renew the certificate and the CAs from now on."""

@@ -6,7 +6,8 @@ Go's string literals (`strconv.Unquote`). The error texts are go-discover's.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Iterator, Mapping
 from enum import Enum, auto
 
 from proconsul.util.errors import ProconsulError
@@ -18,6 +19,7 @@ _SPACE = (
 )
 """The characters that Go's `strings.TrimSpace` removes."""
 
+_TOKEN = re.compile(r'=|"(?P<quoted>(?:[^"\\]|\\.)*+)(?P<end>.?)|[^= ]+', re.DOTALL)
 _SECRET_WORDS = ("access_key", "api_key", "credential", "passw", "secret", "token")
 _NO_SECRETS = frozenset({"credentials_file"})
 
@@ -34,38 +36,21 @@ class _Item(Enum):
     ERROR = auto()
 
 
-class _State(Enum):
-    KEY = auto()
-    EQUAL = auto()
-    VALUE = auto()
-
-
 def parse(text: str) -> dict[str, str]:
     """Returns the arguments in order; none for an empty string. Raises `ArgsError`."""
     args: dict[str, str] = {}
-    rest, state, key = text.strip(_SPACE), _State.KEY, ""
-    while rest:
-        item, value, used = _lex(rest)
-        rest = rest[used:]
-        match state:
-            case _State.KEY:
-                key = _key(item, value, key, args)
-                state = _State.EQUAL
-            case _State.EQUAL:
-                if item is not _Item.EQUAL:
-                    raise ArgsError(f"{key}: missing '='")
-                state = _State.VALUE
-            case _State.VALUE:
-                if item is _Item.ERROR:
-                    raise ArgsError(f"{key}: {value}")
-                if item is not _Item.TEXT:
-                    raise ArgsError(f"{key}: missing value")
+    tokens, key = _tokens(text.strip(_SPACE)), ""
+    for first in tokens:
+        key = _key(*first, key, args)
+        if next(tokens, None) != (_Item.EQUAL, ""):
+            raise ArgsError(f"{key}: missing '='")
+        match next(tokens, None):
+            case (_Item.TEXT, value):
                 args[key] = value
-                state = _State.KEY
-    if state is _State.EQUAL:
-        raise ArgsError(f"{key}: missing '='")
-    if state is _State.VALUE:
-        raise ArgsError(f"{key}: missing value")
+            case (_Item.ERROR, problem):
+                raise ArgsError(f"{key}: {problem}")
+            case _:
+                raise ArgsError(f"{key}: missing value")
     return args
 
 
@@ -103,37 +88,22 @@ def _key(item: _Item, value: str, before: str, args: Mapping[str, str]) -> str:
     raise ArgsError(f"{before}: error with key=value pair {value}")
 
 
-def _lex(text: str) -> tuple[_Item, str, int]:
-    """Returns the next token, its value, and the number of characters used. `text` is not empty."""
-    start = 0
-    while start < len(text) and text[start] == " ":
-        start += 1
-    if start == len(text):
-        return _Item.TEXT, "", len(text)
-    if text[start] == "=":
-        return _Item.EQUAL, "", start + 1
-    if text[start] == '"':
-        return _lex_quoted(text, start)
-    end = start + 1
-    while end < len(text) and text[end] not in "= ":
-        end += 1
-    return _Item.TEXT, text[start:end].strip(_SPACE), end
-
-
-def _lex_quoted(text: str, start: int) -> tuple[_Item, str, int]:
-    at = start + 1
-    while at < len(text) and text[at] != '"':
-        if text[at] == "\\":
-            at += 1
-            if at == len(text):
-                return _Item.ERROR, "unterminated escape sequence", len(text)
-        at += 1
-    if at >= len(text):
-        return _Item.ERROR, "unbalanced quotes", len(text)
-    value = go_unquote(text[start + 1 : at], '"')
-    if value is None:
-        return _Item.ERROR, "invalid syntax", at + 1
-    return _Item.TEXT, value, at + 1
+def _tokens(text: str) -> Iterator[tuple[_Item, str]]:
+    """Yields the kind and the value of each token. The value of an error is its message."""
+    for token in _TOKEN.finditer(text):
+        if token[0] == "=":
+            yield _Item.EQUAL, ""
+        elif token["quoted"] is None:
+            yield _Item.TEXT, token[0].strip(_SPACE)
+        elif token["end"] != '"':
+            yield (
+                _Item.ERROR,
+                "unterminated escape sequence" if token["end"] else "unbalanced quotes",
+            )
+        elif (value := go_unquote(token["quoted"], '"')) is None:
+            yield _Item.ERROR, "invalid syntax"
+        else:
+            yield _Item.TEXT, value
 
 
 def _quote(text: str) -> str:

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from importlib.metadata import entry_points
-from typing import TypeVar
 
 from proconsul.cluster.discovery.args import ArgsError, describe, parse
 from proconsul.cluster.discovery.cloud import CLOUD_PROVIDERS
@@ -14,7 +13,7 @@ from proconsul.cluster.discovery.dns import DnsProvider, SrvProvider
 from proconsul.cluster.discovery.provider import ENTRY_POINTS, DiscoveryError, Provider
 from proconsul.cluster.retry_join import GATEWAY_PORT_DEFAULT
 from proconsul.net.dns_exchange import DnsError, lookup_host
-from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.scope import run_concurrently
 from proconsul.util.address import Address, is_ip
 
 log = logging.getLogger("proconsul.agent")
@@ -23,17 +22,10 @@ DISCOVER_S_MAX = 60.0
 """Time limit of a single lookup."""
 ADDRESSES_MAX = 1024
 
-T = TypeVar("T")
-
 
 def default_providers() -> list[Provider]:
     """Returns the built-in providers. Those for clouds load the extra `cloud` when they are used."""
     return [DnsProvider(), SrvProvider(), *(make() for make in CLOUD_PROVIDERS)]
-
-
-def installed_providers() -> list[Provider]:
-    """Returns the providers of installed plugins (entry points of the group `proconsul.discovery`)."""
-    return [point.load()() for point in entry_points(group=ENTRY_POINTS)]
 
 
 _INSTEAD = {
@@ -98,11 +90,12 @@ class Discover:
 
 def installed_discover() -> Discover:
     """Returns a `Discover` with the built-in providers and those of plugins."""
-    return Discover([*default_providers(), *installed_providers()])
+    plugins = [point.load()() for point in entry_points(group=ENTRY_POINTS)]
+    return Discover([*default_providers(), *plugins])
 
 
 class JoinResolver:
-    """Implements `Resolver`. Every call looks everything up again."""
+    """Implements `Resolver`. Every call looks all entries up again, concurrently."""
 
     def __init__(self, discover: Discover) -> None:
         self.discover = discover
@@ -110,12 +103,13 @@ class JoinResolver:
 
     async def join_addresses(self, entries: Sequence[str]) -> list[str]:
         """Replaces `provider=` strings by their addresses. Other entries stay unchanged."""
-        found = await _each(entries, self._expand)
+        found = await run_concurrently("discovery", map(self._expand, entries))
         return list(dict.fromkeys(address for some in found for address in some))
 
     async def gateway_addresses(self, entries: Sequence[str]) -> list[Address]:
         """Returns every address behind the entries. Entries that fail are logged and left out."""
-        found = await _each(await self.join_addresses(entries), self._resolve)
+        hosts = await self.join_addresses(entries)
+        found = await run_concurrently("discovery", map(self._resolve, hosts))
         return list(dict.fromkeys(address for some in found for address in some))
 
     async def _expand(self, entry: str) -> list[str]:
@@ -147,19 +141,6 @@ class JoinResolver:
         if self._complaints.get(entry) != reason:
             self._complaints[entry] = reason
             log.error("Cannot discover address: address=%s error=%s", entry, reason)
-
-
-async def _each(
-    items: Sequence[str], look_up: Callable[[str], Awaitable[list[T]]]
-) -> list[list[T]]:
-    """Looks up all items at the same time, so that a slow name server does not delay the others."""
-    async with TaskScope("discovery") as scope:
-        tasks = [scope.spawn(f"entry-{i}", _call(look_up, item)) for i, item in enumerate(items)]
-        return [await task for task in tasks]
-
-
-async def _call(look_up: Callable[[str], Awaitable[list[T]]], item: str) -> list[T]:
-    return await look_up(item)
 
 
 def split_host_port(entry: str, default: int) -> Address:

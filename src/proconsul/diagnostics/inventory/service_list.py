@@ -176,12 +176,11 @@ class _List:
 
         async def read() -> ServiceDump | Exception:
             try:
-                dump = await self._client.call(
+                return await self._client.call(
                     methods.INTERNAL_SERVICE_DUMP, request, BLOCK_S + RESPONSE_TIMEOUT_S
                 )
             except FAILURES as error:
                 return error  # the scope would log it if it were raised
-            return dump
 
         async with TaskScope(name) as scope:
             reading: asyncio.Task[ServiceDump | Exception] = scope.spawn("catalog", read())

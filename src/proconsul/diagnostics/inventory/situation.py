@@ -12,6 +12,7 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.mesh_rules import first_gateways, health_of, is_terminating
+from proconsul.federation.locator import exposed
 from proconsul.server.queries.selection import Selector
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
@@ -75,11 +76,7 @@ class Situation:
     def is_exposed(self, name: str) -> bool:
         """Returns False if the datacenter's servers federate through gateways, and none of these works."""
         datacenter = self._inventory.datacenters.get(name)
-        exposing = [
-            row
-            for row in (datacenter.gateways if datacenter else ())
-            if (row.service.meta or {}).get(catalog.META_WAN_FEDERATION) == "1"
-        ]
+        exposing = exposed(datacenter.gateways if datacenter else ())
         return not exposing or any(self.is_healthy(name, row) for row in exposing)
 
     def can_query(self, origin: str, other: str) -> bool:

@@ -6,13 +6,13 @@ A connection passes its hops in a fixed order, so the hop that fails proves that
 from __future__ import annotations
 
 from collections.abc import Iterator
-from ipaddress import ip_address
 
 from proconsul.diagnostics.explanation.report import Hop
 from proconsul.diagnostics.probes.findings import Problem
 from proconsul.federation.reports import Probe
 from proconsul.federation.status_causes import Cause
 from proconsul.rpc import dialer
+from proconsul.util.address import is_ip
 
 _FAILING = {
     dialer.DialStage.DIAL.value: "tcp",
@@ -70,9 +70,7 @@ def _passed(probe: Probe, gateway: str, here: str, there: str) -> Iterator[Hop]:
 
 def _lookup(address: str, probe: Probe) -> str:
     host = address.rpartition(":")[0].strip("[]")
-    try:
-        ip_address(host)
-    except ValueError:
+    if not is_ip(host):
         if probe.peer:
             return f"{address} resolves to {probe.peer.address}."
         return f"The lookup of {host} reports no error."

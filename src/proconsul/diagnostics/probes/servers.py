@@ -6,8 +6,8 @@ Members and autopilot come from calls that Consul answers, too. Each server of p
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Callable, Coroutine
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -26,9 +26,10 @@ from proconsul.domain.autopilot import SERF_ALIVE, ServerHealth
 from proconsul.domain.federation import CANNOT_REPORT
 from proconsul.domain.operator import RaftServer
 from proconsul.federation.reports import ServerDetails
-from proconsul.federation.status import SERVERS_MAX, concurrently
+from proconsul.federation.status import SERVERS_MAX
 from proconsul.federation.status_rows import rfc3339
 from proconsul.rpc import methods
+from proconsul.runtime.scope import run_concurrently
 
 _STATES = {
     Severity.CRITICAL: State.FAILS,
@@ -62,15 +63,12 @@ class ServerOverviews:
         return overview
 
     async def _collect(self, datacenter: str, peers: list[RaftServer]) -> Overview:
-        health, settings, *details = await concurrently(
-            [
-                partial(self._client.read, methods.OPERATOR_SERVER_HEALTH, datacenter),
-                partial(
-                    self._client.read, methods.OPERATOR_AUTOPILOT_GET_CONFIGURATION, datacenter
-                ),
-                *(partial(self._client.details, datacenter, peer.node) for peer in peers),
-            ]
-        )
+        calls: list[Coroutine[Any, Any, Any]] = [
+            self._client.read(methods.OPERATOR_SERVER_HEALTH, datacenter),
+            self._client.read(methods.OPERATOR_AUTOPILOT_GET_CONFIGURATION, datacenter),
+            *(self._client.details(datacenter, peer.node) for peer in peers),
+        ]
+        health, settings, *details = await run_concurrently("server-overview", calls)
         voters = sum(peer.voter for peer in peers)
         has_health = health.value and health.value.servers  # a new leader needs a moment
         return Overview(

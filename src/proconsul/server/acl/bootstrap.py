@@ -13,14 +13,13 @@ from pathlib import Path
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.base import raw_bytes
+from proconsul.domain.federation import raw_time
 from proconsul.domain.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.checks import token_id
 from proconsul.server.acl.system import AclDisabledError, AclSystem
 from proconsul.server.reads import RequestError
-from proconsul.wire.gotime import encode_time
 
 log = logging.getLogger("proconsul.acl")
 
@@ -50,7 +49,7 @@ class AclBootstrap:
             description="Bootstrap Token (Global Management)",
             policies=[t.ACLLink(t.POLICY_MANAGEMENT_ID)],
             type=t.TYPE_MANAGEMENT,
-            raw_create_time=raw_bytes(encode_time(system.context.unix_ns())),
+            raw_create_time=raw_time(system.context.unix_ns()),
         ).hashed()
         command = r.ACLTokenBootstrapRequest(token, reset_index)
         await system.context.apply(MessageType.ACL_BOOTSTRAP, command)

@@ -12,12 +12,12 @@ import logging
 import uuid
 from functools import partial
 
-from msgspec import Raw
 from msgspec.structs import replace
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.base import encode, raw_bytes
+from proconsul.domain.base import encode
+from proconsul.domain.federation import raw_time
 from proconsul.domain.messages import MessageType
 from proconsul.domain.validate import is_uuid
 from proconsul.federation.replicator import Replicator
@@ -29,7 +29,6 @@ from proconsul.state.errors import StateError
 from proconsul.state.table import POLICIES
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
-from proconsul.wire.gotime import encode_time
 
 log = logging.getLogger("proconsul.server")
 
@@ -117,7 +116,7 @@ async def _ensure_master(system: AclSystem) -> None:
         description="Master Token",
         policies=[t.ACLLink(t.POLICY_MANAGEMENT_ID)],
         type=t.TYPE_MANAGEMENT,
-        raw_create_time=_now(system),
+        raw_create_time=raw_time(system.context.unix_ns()),
     ).hashed()
     if system.rows.can_bootstrap()[0]:
         try:
@@ -141,14 +140,10 @@ async def _ensure_anonymous(system: AclSystem) -> None:
         accessor_id=t.TOKEN_ANONYMOUS_ID,
         secret_id=ANONYMOUS_SECRET,
         description="Anonymous Token",
-        raw_create_time=_now(system),
+        raw_create_time=raw_time(system.context.unix_ns()),
     ).hashed()
     await system.context.apply(MessageType.ACL_TOKEN_SET, r.ACLTokenBatchSetRequest([token]))
     log.info("Created ACL anonymous token from configuration")
-
-
-def _now(system: AclSystem) -> Raw:
-    return raw_bytes(encode_time(system.context.unix_ns()))
 
 
 async def _upgrade_forever(system: AclSystem) -> None:

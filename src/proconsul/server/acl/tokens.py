@@ -14,8 +14,9 @@ from msgspec.structs import replace
 from proconsul.acl.resolver import ROOTS
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.base import NIL, raw_bytes
+from proconsul.domain.base import NIL
 from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError
+from proconsul.domain.federation import raw_time
 from proconsul.domain.messages import MessageType
 from proconsul.domain.validate import is_uuid
 from proconsul.rpc import methods
@@ -33,7 +34,6 @@ from proconsul.state.errors import StateError
 from proconsul.state.table import POLICIES, ROLES, TOKENS
 from proconsul.util.goduration import format_duration_ns
 from proconsul.util.goquote import go_quote
-from proconsul.wire.gotime import encode_time
 
 
 class Tokens:
@@ -208,8 +208,8 @@ class Tokens:
             token,
             accessor_id=accessor,
             secret_id=secret,
-            raw_create_time=raw_bytes(encode_time(now_ns)),
-            raw_expiration_time=NIL if expires_ns is None else raw_bytes(encode_time(expires_ns)),
+            raw_create_time=raw_time(now_ns),
+            raw_expiration_time=NIL if expires_ns is None else raw_time(expires_ns),
             expiration_ttl_ns=0,
         )
 

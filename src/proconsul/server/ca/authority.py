@@ -53,7 +53,7 @@ class CertificateAuthority:
         self.reconfigured = Signal()
         """Fires in a secondary when it may need another intermediate."""
 
-    # -- what there is ---------------------------------------------------------------------
+    # -- current state ---------------------------------------------------------------------
 
     @property
     def config(self) -> ca.CAConfiguration | None:
@@ -81,7 +81,7 @@ class CertificateAuthority:
         config = {**ca_config.DEFAULTS, **given}
         return ca.CAConfiguration(cluster_id=cluster_id, provider=PROVIDER, config=config)
 
-    # -- beginnings ------------------------------------------------------------------------
+    # -- initialisation --------------------------------------------------------------------
 
     async def initialize_primary(self) -> None:
         """Makes sure that there are settings with a cluster ID, and an active root with its key.

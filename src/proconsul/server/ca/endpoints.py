@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from proconsul.domain import connect as ca
 from proconsul.domain import options as o
-from proconsul.domain.errors import CONNECT_DISABLED, PermissionDeniedError
+from proconsul.domain.errors import CONNECT_DISABLED
 from proconsul.domain.spiffe import SpiffeServiceId
 from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc import methods
@@ -83,15 +83,13 @@ class ConnectCa:
     async def sign(self, request: ca.CASignRequest, call: Call) -> ca.IssuedCert:
         self._enabled()
         authorizer = call.authorizer
-        if not authorizer.writes_anything():  # before the work of reading the request
-            raise PermissionDeniedError
+        require(authorizer.writes_anything())  # before the work of reading the request
         identity = await self._signer.identify(request.csr)
         if isinstance(identity, SpiffeServiceId):
             allowed = authorizer.service_write(identity.service)
         else:
             allowed = authorizer.node_write(identity.agent)
-        if not allowed:
-            raise PermissionDeniedError
+        require(allowed)
         return await self._signer.sign(request.csr, identity)
 
     async def sign_intermediate(self, request: ca.CASignRequest, call: Call) -> str:

@@ -38,11 +38,11 @@ class SigningLimits:
     async def admitted(self, config: AuthorityConfig) -> AsyncIterator[None]:
         """Waits for permission to sign, at most `WAIT_S` seconds. Raises `RateLimitedError`."""
         if config.csr_per_second_max > 0:
-            await self._throttled(config.csr_per_second_max)
+            await self._throttle(config.csr_per_second_max)
             yield
             return
         if config.csr_concurrent_max > 0:
-            await self._seated(config.csr_concurrent_max)
+            await self._wait_for_slot(config.csr_concurrent_max)
         self._running += 1
         try:
             yield
@@ -51,7 +51,7 @@ class SigningLimits:
             ended, self._ended = self._ended, asyncio.Event()
             ended.set()
 
-    async def _throttled(self, per_second: float) -> None:
+    async def _throttle(self, per_second: float) -> None:
         clock = asyncio.get_running_loop().time
         if self._free_at - clock() > WAIT_S:
             raise RateLimitedError
@@ -65,10 +65,10 @@ class SigningLimits:
         except TimeoutError:
             raise RateLimitedError from None
 
-    async def _seated(self, seats: int) -> None:
+    async def _wait_for_slot(self, slots: int) -> None:
         try:
             async with asyncio.timeout(WAIT_S):
-                while self._running >= seats:
+                while self._running >= slots:
                     await self._ended.wait()
         except TimeoutError:
             raise RateLimitedError from None

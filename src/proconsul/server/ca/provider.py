@@ -25,7 +25,7 @@ from proconsul.domain.spiffe import SigningId, authority_common_name
 from proconsul.runtime.workers import load
 
 if TYPE_CHECKING:
-    from proconsul.pki.ca import Subject
+    from proconsul.pki.ca import Authority, Subject
     from proconsul.server.context import ServerContext
 
 log = logging.getLogger("proconsul.connect.ca")
@@ -150,51 +150,41 @@ class CaProvider(Struct, frozen=True):
 
     async def sign_leaf(self, request_pem: str, subject: Subject) -> str:
         """Returns a leaf certificate (PEM). Raises `CaError`, `SigningRequestError`."""
-        certificate, key = self._signer(self.signing_pem)
+        from proconsul.pki.ca import sign_leaf
+
+        signer = self._signer(self.signing_pem)
         serial, now = await self.next_serial(), self.now()
         valid = timedelta(microseconds=self.config.leaf_ttl_ns // 1000)
-
-        def sign() -> str:
-            from proconsul.pki import ca as x509
-
-            authority = x509.Authority(certificate, key)
-            return x509.sign_leaf(request_pem, subject, authority, serial, now, valid)
-
-        return await asyncio.to_thread(sign)
+        return await asyncio.to_thread(sign_leaf, request_pem, subject, signer, serial, now, valid)
 
     async def sign_intermediate(self, request_pem: str) -> str:
         """Returns the intermediate of another datacenter (PEM). Raises `CaError`, `SigningRequestError`."""
-        certificate, key = self._signer(self.root_pem)
+        await load("proconsul.pki.ca")
+        from proconsul.pki.ca import sign_intermediate
+
+        signer = self._signer(self.root_pem)
         serial, now = await self.next_serial(), self.now()
         valid = timedelta(microseconds=self.config.intermediate_ttl_ns // 1000)
-
-        def sign() -> str:
-            from proconsul.pki import ca as x509
-
-            authority = x509.Authority(certificate, key)
-            return x509.sign_intermediate(request_pem, authority, self.trust, serial, now, valid)
-
-        return await asyncio.to_thread(sign)
+        return await asyncio.to_thread(
+            sign_intermediate, request_pem, signer, self.trust, serial, now, valid
+        )
 
     async def cross_sign(self, new_root_pem: str) -> str:
         """Returns a new root, signed by the present one (PEM). Raises `CaError`, `CertificateError`."""
-        certificate, key = self._signer(self.root_pem)
+        from proconsul.pki.ca import cross_sign
+
+        signer = self._signer(self.root_pem)
         serial, now = await self.next_serial(), self.now()
         valid = 2 * timedelta(microseconds=self.config.leaf_ttl_ns // 1000)
+        return await asyncio.to_thread(cross_sign, new_root_pem, signer, serial, now, valid)
 
-        def sign() -> str:
-            from proconsul.pki import ca as x509
+    def _signer(self, certificate_pem: str) -> Authority:
+        from proconsul.pki.ca import Authority
 
-            authority = x509.Authority(certificate, key)
-            return x509.cross_sign(new_root_pem, authority, serial, now, valid)
-
-        return await asyncio.to_thread(sign)
-
-    def _signer(self, certificate_pem: str) -> tuple[str, str]:
         state = self.state
         if state is None or not state.private_key or not certificate_pem:
             raise CaError(NOT_INITIALIZED)
-        return certificate_pem, state.private_key
+        return Authority(certificate_pem, state.private_key)
 
     def now(self) -> datetime:
         from proconsul.pki.certificates import utc

@@ -93,8 +93,7 @@ class SecondaryCa:
             provider = authority.provider()
             if not provider.signing_pem:
                 return RENEWAL_LOOK_S
-            begins, ends = await asyncio.to_thread(_validity, provider.signing_pem)
-            half = begins + (ends - begins) / 2
+            half = await asyncio.to_thread(_half_life, provider.signing_pem)
             left_s = (half - provider.now()).total_seconds()
             if left_s > 0:
                 return min(left_s, RENEWAL_LOOK_S)
@@ -112,9 +111,7 @@ class SecondaryCa:
         """
         authority = self._authority
         async with authority.changing:
-            response = (
-                self._seen or response
-            )  # there may be a newer answer after waiting for the lock
+            response = self._seen or response  # a newer one may have come while we waited
             active = _active(response)
             config = await self._config(response.trust_domain.split(".")[0])
             provider = authority.provider(config)
@@ -122,12 +119,13 @@ class SecondaryCa:
             if not self._needs_intermediate(provider, active, known):
                 await self._trust(response, None, None)
                 return
-            signed, refused = await self._asked(provider, active.root_cert)
-            if signed is None:
-                await self._trust(response, active, known)
+            try:
+                signed = await self._signed(provider, active.root_cert)
+            except (ProconsulError, TimeoutError) as error:
+                await self._trust(response, active, known)  # noqa: ASYNC120 - cancellation may replace it
                 raise CaError(
-                    f"Primary datacenter refused to sign our intermediate CA certificate: {refused}"
-                )
+                    f"Primary datacenter refused to sign our intermediate CA certificate: {error}"
+                ) from error
             await self._keep(provider, active, signed, response)
         self._authority.reconfigured.fire()
         log.info("received new intermediate certificate from primary datacenter")
@@ -154,14 +152,6 @@ class SecondaryCa:
         if provider.root_pem.strip() != active.root_cert.strip():
             return True
         return own not in {pem.strip() for pem in known.intermediate_certs or ()}
-
-    async def _asked(
-        self, provider: CaProvider, root_pem: str
-    ) -> tuple[_Intermediate | None, Exception | None]:
-        try:
-            return await self._signed(provider, root_pem), None
-        except (ProconsulError, TimeoutError) as error:
-            return None, error
 
     async def _signed(self, provider: CaProvider, root_pem: str) -> _Intermediate:
         """Creates a key, and gets a certificate for it from the primary."""
@@ -266,8 +256,8 @@ def _request(provider: CaProvider) -> tuple[str, str]:
     return key_pem_of(key), authority_request(trust, name, key)
 
 
-def _validity(pem: str) -> tuple[datetime, datetime]:
+def _half_life(pem: str) -> datetime:
     from proconsul.pki.certificates import facts_of
 
     facts = facts_of(pem)
-    return facts.not_before, facts.not_after
+    return facts.not_before + (facts.not_after - facts.not_before) / 2

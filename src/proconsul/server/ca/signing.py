@@ -22,7 +22,6 @@ from proconsul.server.ca.authority import CertificateAuthority
 from proconsul.server.ca.provider import CaError
 
 if TYPE_CHECKING:
-    from proconsul.pki.ca import Subject
     from proconsul.pki.certificates import RequestedNames
 
 SECOND_NS = 1_000_000_000
@@ -92,6 +91,8 @@ class LeafSigner:
     async def sign(self, request_pem: str, identity: SpiffeServiceId | AgentId) -> ca.IssuedCert:
         """Returns a certificate for `identity`, with the chain to its root. Raises `ProconsulError`."""
         _, names = await self._read(request_pem)
+        from proconsul.pki.ca import Subject
+
         authority = self._authority
         root, provider = authority.active_root(), authority.provider()
         trust = provider.trust
@@ -104,7 +105,7 @@ class LeafSigner:
         identity = replace(identity, host=trust.host)
         async with authority.limits.admitted(provider.config):
             own = "" if authority.is_primary else provider.signing_pem
-            subject = _subject(identity, names)
+            subject = Subject(identity.common_name, identity.uri, names.dns, names.addresses)
             leaf = await provider.sign_leaf(request_pem, subject)
 
         def read() -> tuple[str, str, int, int]:
@@ -138,9 +139,3 @@ class LeafSigner:
 
 def _plain_host(host: str) -> str:
     return host.partition(":")[0].lower().removesuffix(".")
-
-
-def _subject(identity: SpiffeServiceId | AgentId, names: RequestedNames) -> Subject:
-    from proconsul.pki.ca import Subject
-
-    return Subject(identity.common_name, identity.uri, names.dns, names.addresses)

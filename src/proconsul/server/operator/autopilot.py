@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("proconsul.server.autopilot")
 
 HEALTH_S = 2.0
-"""The pause between two looks at the servers. Each server has half of it to answer."""
+"""The pause between two health checks of the servers. Each server has half of it to answer."""
 AFTER_HEARTBEATS_S = 0.02
 """The servers are asked this long after a round of heartbeats. Just before a round, a short delay would make
 idle followers seem unhealthy."""
@@ -65,7 +65,7 @@ class Autopilot:
         self._context, self._raft, self._views = context, raft, views
         self._gossip, self._connections = gossip, connections
         self.health = ap.OperatorHealthReply()
-        """What the last look found. It is empty on a server that does not lead."""
+        """The result of the last health check. It is empty on a server that does not lead."""
         self._stale_since: dict[str, float] = {}
 
     async def run(self) -> None:
@@ -103,7 +103,9 @@ class Autopilot:
         members = self._members({peer.id for peer in raft.configuration()[0].servers})
         # Read this first. Writes that come while the servers answer must not make them look late.
         last_index, last_term = raft.last_index, views.log_position().last_term
-        stats = await self._ask([meta for member, meta in members.values() if _known(member)])
+        stats = await self._ask(
+            [meta for member, meta in members.values() if member.status is not MemberStatus.FAILED]
+        )
         now_ns = self._context.unix_ns()
         leader = views.leader_address()
         rows: list[ap.ServerHealth] = []
@@ -203,7 +205,7 @@ class Autopilot:
                 await self._raft.demote_voter(server.id, self._deadline(), index)
                 return
 
-    # -- the dead
+    # -- dead servers
 
     async def prune(self, config: AutopilotConfig) -> None:
         """Makes failed servers leave, and removes servers from Raft that gossip does not know."""
@@ -260,10 +262,6 @@ class Autopilot:
     @staticmethod
     def _deadline() -> float:
         return asyncio.get_running_loop().time() + CHANGE_S
-
-
-def _known(member: Member) -> bool:
-    return member.status is not MemberStatus.FAILED
 
 
 def _row(

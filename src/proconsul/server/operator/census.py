@@ -12,7 +12,7 @@ from proconsul.domain import held_certificates as held
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.gossip.core.serf import Member, MemberStatus, QueryParams
+from proconsul.gossip.core.serf import MemberStatus, QueryParams
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint, UnknownMethod
@@ -41,7 +41,11 @@ class CertificateCensus:
         return _visible(await self._agents, call.authorizer)
 
     async def _ask_all(self) -> list[held.AgentCertificates]:
-        members, pages, expected = _expected(self._lan.members())
+        members = [each for each in self._lan.members() if each.status is not MemberStatus.LEFT]
+        names = sorted(member.name for member in members)
+        ours = [member for member in members if "proconsul" in member.tags]
+        pages: dict[str, list[held.Page]] = {member.name: [] for member in ours}
+        expected = sum(member.status is MemberStatus.ALIVE for member in ours)
         self._agents.fresh_s = max(KEPT_S_MIN, len(members) / AGENTS_PER_S)
         clock = asyncio.get_running_loop().time
         deadline = clock() + ALL_PAGES_S
@@ -53,7 +57,7 @@ class CertificateCensus:
             most = _add_pages(result.responses, pages)
             if number + 1 >= most or clock() > deadline:
                 break
-        return [_joined(name, pages.get(name)) for name in members]
+        return [_joined(name, pages.get(name)) for name in names]
 
     def endpoints(self, router: Router) -> list[Endpoint]:
         """The part of `Internal` that is about certificates."""
@@ -73,21 +77,6 @@ class CertificateCensus:
                 refuse_for_consul,
             )
         ]
-
-
-def _expected(members: list[Member]) -> tuple[list[str], dict[str, list[held.Page]], int]:
-    """Returns the sorted names of all agents that have not left, and two results about proconsul agents.
-
-    These are an empty list of pages for each of them, and the number of those that are alive.
-    """
-    names, pages, alive = [], dict[str, list[held.Page]](), 0
-    for member in members:
-        if member.status is not MemberStatus.LEFT:
-            names.append(member.name)
-            if "proconsul" in member.tags:
-                pages[member.name] = []
-                alive += member.status is MemberStatus.ALIVE
-    return sorted(names), pages, alive
 
 
 def _add_pages(responses: dict[str, bytes], pages: dict[str, list[held.Page]]) -> int:

@@ -15,7 +15,7 @@ from proconsul.gossip.key_manager import KeyManager
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.scope import run_concurrently
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, meta
 from proconsul.util.errors import ProconsulError
@@ -76,15 +76,13 @@ class GossipOps:
     async def _remote(self, request: ops.KeyringRequest) -> list[ops.KeyringResponse]:
         """Asks the LAN pools of all other datacenters. Raises `RequestError` if one cannot be asked."""
         others = sorted(set(self._datacenters()) - {self._context.datacenter})
-        async with TaskScope("keyring") as scope:
-            tasks = [scope.spawn(name, self._in_datacenter(name, request)) for name in others]
-            answers = [await task for task in tasks]
+        calls = (self._in_datacenter(name, request) for name in others)
         rows: list[ops.KeyringResponse] = []
-        for answer in answers:
-            if isinstance(answer, BaseException):
+        for result in await run_concurrently("keyring", calls):
+            if isinstance(result, BaseException):
                 # A final error, so that the forwarder does not repeat the whole operation.
-                raise RequestError(str(answer) or type(answer).__name__) from answer
-            rows += answer.responses or ()
+                raise RequestError(str(result) or type(result).__name__) from result
+            rows += result.responses or ()
         return rows
 
     async def _in_datacenter(
@@ -92,10 +90,9 @@ class GossipOps:
     ) -> ops.KeyringResponses | ProconsulError | TimeoutError:
         method = methods.INTERNAL_KEYRING_OPERATION
         try:
-            response = await self._context.call_datacenter(method, datacenter, request)
+            return await self._context.call_datacenter(method, datacenter, request)
         except (ProconsulError, TimeoutError) as error:
             return error
-        return response
 
     async def event(self, request: ops.EventFireRequest, call: Call) -> ops.EventFireResponse:
         """Sends a user event to all agents of the datacenter."""

@@ -135,10 +135,6 @@ class RaftMembers:
         log.info("moved raft peer: id=%s address=%s", server_id, address)
         return is_free
 
-    async def left(self, meta: ServerMeta) -> None:
-        """Removes a server that left or was reaped."""
-        await self.gone(meta.id)
-
     async def gone(self, server_id: str) -> None:
         """Removes a server from Raft's configuration, if it is there.
 

@@ -109,7 +109,7 @@ def test_who_left_or_was_forgotten_is_removed_but_never_oneself() -> None:
 
     async def run() -> None:
         rules = _rules(server)
-        await rules.left(_meta(two))
+        await rules.gone(_meta(two).id)
         await rules.gone("stranger")
         await rules.gone(one.tags["id"])
         assert server.done == [("remove", two.tags["id"])]
@@ -171,7 +171,7 @@ def test_a_server_under_a_new_name_is_not_removed_for_its_old_one(status: Member
     one, old = _member("s1"), _member("s2", status)
     new = structs.replace(old, name="renamed", status=MemberStatus.ALIVE)
     server = _Server([one, new, old], [_peer(one), _peer(new)])
-    asyncio.run(_rules(server).left(_meta(old)))
+    asyncio.run(_rules(server).gone(_meta(old).id))
     assert server.done == []
     assert [m.name for m, _ in servers_of([new, old, one])] == [
         "renamed",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from functools import partial
 from typing import Any
 
@@ -11,7 +12,6 @@ from proconsul.cluster.discovery.cloud.base import (
     Args,
     CloudProvider,
     Secrets,
-    arg_or_env,
     driver,
 )
 from proconsul.cluster.discovery.cloud.metadata import Ec2Metadata
@@ -81,10 +81,10 @@ def _credentials(args: Args) -> tuple[str, str, str | None]:
     key, secret = args.get("access_key_id", ""), args.get("secret_access_key", "")
     if key and secret:
         return key, secret, args.get("session_token") or None
-    key = arg_or_env({}, "", "AWS_ACCESS_KEY_ID")
-    secret = arg_or_env({}, "", "AWS_SECRET_ACCESS_KEY")
+    key = os.environ.get("AWS_ACCESS_KEY_ID", "")
+    secret = os.environ.get("AWS_SECRET_ACCESS_KEY", "")
     if key and secret:
-        return key, secret, arg_or_env({}, "", "AWS_SESSION_TOKEN") or None
+        return key, secret, os.environ.get("AWS_SESSION_TOKEN") or None
     return Ec2Metadata().credentials()
 
 
