@@ -130,7 +130,7 @@ class TwoDatacenters:
         if isinstance(fixed, Exception):
             raise fixed
         if method == methods.ACL_AUTHORIZE:
-            return enforce.answers(server.authorizer, request.requests)
+            return enforce.authorize_all(server.authorizer, request.requests)
         return fixed or await server.table[method].handler(request, Call(server.authorizer, None))
 
 
