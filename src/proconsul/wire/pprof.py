@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gzip
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
@@ -44,6 +43,8 @@ def encode_profile(
     fields += (_message(6, text.encode("utf-8", "replace")) for text in tables.texts)
     fields += _number(9, unix_ns), _number(10, duration_ns)
     fields += _message(11, types[-1]), _number(12, period)
+    import gzip  # idle agents do not load it
+
     return gzip.compress(b"".join(fields), compresslevel=1, mtime=0)
 
 
