@@ -24,9 +24,11 @@ NAME_CHARS_MAX = 16 * 1024
 MESH_NAME_CHARS_MAX = 4096
 """The limit for names that discovery chains and Envoy's resources repeat."""
 ROW_BYTES_MAX = 2 << 20
-"""The limit for an encoded node or service."""
+"""The limit for an encoded node, service or check."""
 REPEATED_BYTES_MAX = 32 << 20
 """The limit for all copies that checks hold of the name of their node, or of their service's tags."""
+UNICODE_CHARS_MAX = 512 * 1024
+"""The limit for the IDs in a registration's checks that are not ASCII, since `go_lower` is slow for them."""
 
 _KINDS = frozenset({
     c.TYPICAL, c.CONNECT_PROXY, *c.GATEWAY_KINDS, "typical", "api-gateway", "destination", "connect-enabled",
@@ -107,11 +109,17 @@ def _names_in_proxy(proxy: c.ConnectProxyConfig) -> Iterator[tuple[str, str]]:
 def excess_in_checks(checks: Sequence[c.HealthCheck]) -> str | None:
     """Returns what is too large in the checks of one registration, or None."""
     for check in checks:
-        if problem := long_check_id(check.check_id) or too_long(
-            "ServiceName", len(check.service_name), NAME_CHARS_MAX
+        if (
+            problem := long_check_id(check.check_id)
+            or too_long("ServiceName", len(check.service_name), NAME_CHARS_MAX)
+            or _too_large("Check", check)
         ):
             return problem
+    ids = (name for check in checks for name in (check.check_id, check.service_id))
+    unicode_chars = sum(len(name) for name in ids if not name.isascii())
     return too_long(
+        "IDs in Checks that are not ASCII", unicode_chars, UNICODE_CHARS_MAX
+    ) or too_long(
         "Node in all Checks", sum(len(check.node) for check in checks), REPEATED_BYTES_MAX
     )
 

@@ -474,9 +474,17 @@ class IndexedNodeDump(QueryMeta, frozen=True, gc=False):
     dump: list[NodeInfo] | None = None
 
 
-def has_many_checks(row: object) -> bool:
-    """Returns True if the checks in a row of a response must be encoded in batches.
+def is_large_row(row: object) -> bool:
+    """Returns True if the lists in a row of a response must be encoded in batches.
 
-    Each check repeats the tags of its service, so a registration of a megabyte can yield a row of a gigabyte.
+    Each check repeats the tags of its service, so a registration of a megabyte can yield a row of 32 MiB.
     """
-    return len(getattr(row, "checks", None) or ()) > 16
+    if type(row) is NodeInfo and len(row.services or ()) > 16:
+        return True
+    checks = getattr(row, "checks", None) or ()
+    if len(checks) > 2:
+        for check in checks[:16]:
+            tags = getattr(check, "service_tags", None)
+            if tags and (len(tags) > 1024 or len("".join(tags)) > 65536):
+                return True
+    return len(checks) > 16

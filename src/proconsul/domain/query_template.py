@@ -98,14 +98,15 @@ class CompiledTemplate:
     def render(self, name: str, segment: str = "") -> PreparedQuery:
         """Returns the query for `name`.
 
-        Raises `UnsupportedTemplate` if the name has more than `NAME_CHARS_MAX` characters, or if the
-        expression takes too long.
+        Raises `UnsupportedTemplate` if the name or the segment has more than `NAME_CHARS_MAX` characters,
+        or if the expression takes too long.
         """
         query = self._query
-        if len(name) > NAME_CHARS_MAX:
-            raise UnsupportedTemplate(
-                f"Name of {len(name)} characters: templates are for {NAME_CHARS_MAX} at most"
-            )
+        for what, value in (("Name", name), ("Segment", segment)):
+            if len(value) > NAME_CHARS_MAX:
+                raise UnsupportedTemplate(
+                    f"{what} of {len(value)} characters: templates are for {NAME_CHARS_MAX} at most"
+                )
         groups = self._groups(name)
         values = {
             "name.full": name,

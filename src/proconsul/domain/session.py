@@ -58,12 +58,9 @@ class Session(GoStruct, frozen=True, gc=False):
     modify_index: Uint64 = 0
 
     def check_ids(self) -> list[str]:
-        """Returns the checks whose failure ends the session."""
-        return [
-            *(self.checks or ()),
-            *(self.node_checks or ()),
-            *(check.id for check in self.service_checks or ()),
-        ]
+        """Returns the checks whose failure ends the session, each once."""
+        of_services = (check.id for check in self.service_checks or ())
+        return list(dict.fromkeys((*(self.checks or ()), *(self.node_checks or ()), *of_services)))
 
 
 class SessionRequest(WriteRequest, frozen=True, gc=False):

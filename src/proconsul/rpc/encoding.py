@@ -11,8 +11,8 @@ from msgspec import UNSET, Struct
 from msgspec.structs import astuple
 
 from proconsul.domain.base import SelfMarshalled, encode
-from proconsul.domain.catalog import has_many_checks
-from proconsul.runtime.encoder import Encoder, encode_batches
+from proconsul.domain.catalog import is_large_row
+from proconsul.runtime.encoder import Encoder, join_batches
 from proconsul.runtime.single_flight import SingleFlight
 
 CACHE_S = 1.0
@@ -51,11 +51,12 @@ async def encode_response(encoder: Encoder, response: object) -> list[bytes]:
 def encode_rows(rows: Collection[Any]) -> Iterator[bytes]:
     """Yields the msgpack of a list or map, one batch at a time."""
     yield _header(len(rows), is_map=isinstance(rows, dict))
-    for are_large, run in (
-        [(False, rows)] if isinstance(rows, dict) else groupby(rows, has_many_checks)
-    ):
+    if isinstance(rows, dict):
+        yield from join_batches(encode(key) + encode(rows[key]) for key in sorted(rows))
+        return
+    for are_large, run in groupby(rows, is_large_row):
         if not are_large:
-            yield from encode_batches(run, lambda batch: encode(batch)[len(_header(len(batch))) :])
+            yield from join_batches(map(encode, run))
             continue
         for fields in map(_fields, run):
             yield _header(len(fields), is_map=True)
@@ -66,7 +67,7 @@ def encode_rows(rows: Collection[Any]) -> Iterator[bytes]:
 
 def _has_rows(value: object) -> bool:
     return isinstance(value, (list, dict, tuple)) and (
-        len(value) > 1 or any(map(has_many_checks, value))
+        len(value) > 1 or any(map(is_large_row, value))
     )
 
 

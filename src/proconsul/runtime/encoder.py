@@ -9,16 +9,16 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import OrderedDict
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
-from itertools import islice
-from typing import Any, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from proconsul.runtime.budget import MODERATE_BYTES, Account, ByteBudget
 from proconsul.runtime.clients import BUSY, BusyError, client
 from proconsul.runtime.scheduler import FairSemaphore, queue_steps
 from proconsul.runtime.single_flight import SingleFlight
+from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps
 
 Chunks: TypeAlias = tuple[bytes, ...]
@@ -36,6 +36,8 @@ ENCODING_BYTES_MAX = 64 << 20
 """The budget for partly encoded bodies. One body may use a quarter of it."""
 SLOTS, SLOTS_OF_CLIENT = 4, 2
 """How many bodies may be encoded outside of that budget."""
+BODY_BYTES_MAX = 512 << 20
+"""A body can be far larger than the state, because each instance repeats its node and the node's checks."""
 ROWS_MAX = 4_000_000
 """The limit for the rows that unfinished bodies keep alive. Most are only references to rows of tables."""
 ROW_BYTES = 512
@@ -43,17 +45,21 @@ ROW_BYTES = 512
 CACHE_ENTRIES_MAX, CACHE_BYTES_MAX = 1024, 64 << 20
 
 
-def encode_batches(rows: Iterable[Any], encode: Callable[[Any], bytes]) -> Iterator[bytes]:
-    """Yields `encode(batch)` for the parts of a list, or of a map in the order of its keys.
+class ResponseTooLargeError(ProconsulError):
+    """A body exceeds `BODY_BYTES_MAX`."""
 
-    The size of each batch determines the number of rows in the next one.
-    """
-    table = rows if isinstance(rows, Mapping) else None
-    left, count = iter(rows if table is None else sorted(table)), 1
-    while batch := list(islice(left, count)):
-        data = encode(batch if table is None else {key: table[key] for key in batch})
-        count = min(BATCH_ROWS_MAX, CHUNK_BYTES * count // len(data)) or 1
-        yield data
+
+def join_batches(rows: Iterable[bytes], separator: bytes = b"") -> Iterator[bytes]:
+    """Joins encoded rows to batches. Rows are encoded one by one, since any of them may have megabytes."""
+    batch, size = [], 0
+    for row in rows:
+        batch.append(row)
+        size += len(row)
+        if size >= CHUNK_BYTES or len(batch) == BATCH_ROWS_MAX:
+            yield separator.join(batch)
+            batch, size = [], 0
+    if batch:
+        yield separator.join(batch)
 
 
 class _Entry(NamedTuple):
@@ -154,6 +160,11 @@ def _collect(parts: Iterator[bytes], account: Account | None) -> Steps[Chunks]:
             chunk = b""
         chunk += part
         size += len(part)
+        if size > BODY_BYTES_MAX:
+            chunks.clear()  # the error's traceback would keep them
+            raise ResponseTooLargeError(
+                f"the response exceeds {BODY_BYTES_MAX >> 20} MiB: use a filter or a longer prefix"
+            )
         if account is not None:
             if size > ENCODING_BYTES_MAX // 4:
                 raise BusyError(BUSY)

@@ -7,7 +7,7 @@ and follows the Unicode version of the interpreter, so servers would disagree ab
 from __future__ import annotations
 
 import re
-from functools import lru_cache
+from functools import cache, lru_cache
 
 _BEFORE_UNICODE_13 = re.compile(
     r"[^\u1c89\u2c2f\ua7c0\ua7c7-\ua7f5\U00010570-\U00010595\U00010d50-\U00010d65\U00016ea0-\U00016eb8]+"
@@ -27,7 +27,14 @@ def go_lower(name: str) -> str:
 @lru_cache(maxsize=8)
 def _lower_unicode(name: str) -> str:
     """This is slow, and one command may repeat a long name for each of thousands of checks."""
-    return _BEFORE_UNICODE_13.sub(lambda run: run[0].lower(), name.translate(_EXCEPTIONS))
+    return name.translate(_lower_table())
+
+
+@cache
+def _lower_table() -> str:
+    """Returns the lower case of each code point in the first two planes. The others have no capitals."""
+    chars = "".join(map(chr, range(0x20000))).translate(_EXCEPTIONS)
+    return _BEFORE_UNICODE_13.sub(lambda run: run[0].lower(), chars)
 
 
 def equal_fold(first: str, second: str) -> bool:

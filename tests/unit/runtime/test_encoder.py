@@ -12,7 +12,7 @@ from scheduling import one_step_at_a_time
 
 from proconsul.runtime import encoder
 from proconsul.runtime.clients import BusyError, client
-from proconsul.runtime.encoder import Encoder, encode_batches
+from proconsul.runtime.encoder import Encoder, join_batches
 from proconsul.runtime.single_flight import SingleFlight
 from proconsul.testing import virtual_time
 
@@ -134,5 +134,15 @@ def test_waiting_bodies_are_limited_in_rows_but_moderate_ones_are_still_accepted
 
 
 def test_large_rows_are_encoded_one_by_one_and_small_ones_together() -> None:
-    batches = encode_batches([BATCH] * 2 + [b"x"] * 40, b"".join)
-    assert [*map(len, batches)] == [len(BATCH), len(BATCH), 1, 32, 7]
+    batches = join_batches([b"x", BATCH, BATCH] + [b"x"] * 40)
+    assert [*map(len, batches)] == [1 + len(BATCH), len(BATCH), 32, 8]
+
+
+def test_a_body_of_gigabytes_is_refused_before_it_is_in_memory() -> None:
+    async def run() -> None:
+        world = _World()
+        with pytest.raises(encoder.ResponseTooLargeError):
+            await world.get("a", 20_000 * MIB)
+        assert world.peak < 600 * MIB
+
+    asyncio.run(run())

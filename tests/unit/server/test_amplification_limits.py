@@ -12,12 +12,20 @@ from proconsul.domain import catalog as c
 from proconsul.domain import coordinate as co
 from proconsul.domain import kv, txn
 from proconsul.domain import options as o
+from proconsul.domain import prepared_query as q
 from proconsul.domain import session as s
 from proconsul.domain.acl.authorizer import AllowAll
+from proconsul.domain.base import encode
 from proconsul.domain.definitions import ServiceDefinition
+from proconsul.domain.filters.cache import compile_filter
+from proconsul.domain.filters.filter import FilterError
+from proconsul.domain.json_view import json_view
+from proconsul.domain.query_template import UnsupportedTemplate, compile_template
 from proconsul.domain.registration import service_problem
 from proconsul.domain.validate import free_form_problem
+from proconsul.interfaces.http.json_body import Rows, encode_json
 from proconsul.rpc import methods
+from proconsul.rpc.encoding import encode_rows
 from proconsul.server.catalog import endpoints
 from proconsul.server.query_cache import QueryCache
 from proconsul.server.reads import RequestError
@@ -25,6 +33,7 @@ from proconsul.util.goquote import go_quote
 
 WEB = c.NodeService(id="web", service="web")
 LONG = "x" * 3000
+CHECKS = [c.HealthCheck(check_id=str(number), service_id="web") for number in range(200)]
 
 
 @pytest.mark.parametrize(
@@ -58,6 +67,10 @@ def test_long_tags_many_checks_and_kinds_of_later_versions_are_accepted() -> Non
         ({"node_meta": {str(n): LONG for n in range(700)}}, "bytes are too many"),
         ({"check": c.HealthCheck(name=LONG * 11)}, "CheckID: 33000 characters"),
         ({"node": LONG * 5, "checks": [c.HealthCheck(name="a")] * 3000}, "Node in all Checks"),
+        ({"check": c.HealthCheck(name="a", output=LONG * 700)}, "Check: .* bytes are too many"),
+        ({"checks": [c.HealthCheck(name="É" * 3000)] * 200}, "not ASCII"),
+        ({"service": replace(WEB, tags=[""] * 10_000), "checks": CHECKS}, "fewer checks"),
+        ({"service": replace(WEB, service="É" * 10_000), "checks": CHECKS}, "fewer checks"),
     ],
 )
 def test_what_other_rows_repeat_is_limited(fields: dict[str, Any], text: str) -> None:
@@ -151,3 +164,31 @@ def test_a_session_may_depend_on_thousands_of_checks() -> None:
     server.call(methods.CATALOG_REGISTER, registration(checks=checks))
     session = s.Session(node="ok-node", node_checks=names)
     assert server.call(methods.SESSION_APPLY, s.SessionRequest(op="create", session=session))
+
+
+def test_a_session_links_a_repeated_check_once() -> None:
+    assert s.Session(checks=["b", "a"] * 9, node_checks=["a"]).check_ids() == ["b", "a"]
+
+
+def test_large_rows_after_small_ones_are_not_encoded_together() -> None:
+    large = replace(WEB, tags=["x" * 100_000])
+    rows = [
+        *(c.CheckServiceNode(c.Node(), service) for service in (WEB, large, large, large)),
+        c.CheckServiceNode(c.Node(), WEB, [c.HealthCheck(service_tags=large.tags)] * 5),
+        c.NodeInfo(services=[large] * 17),
+    ]
+    assert b"".join(encode_rows(rows)) == encode(rows)
+    assert max(map(len, (*encode_rows(rows), *encode_json(Rows(rows, json_view))))) < 110_000
+
+
+def test_a_template_does_not_repeat_a_long_segment() -> None:
+    query = q.PreparedQuery(template=q.QueryTemplateOptions(type=q.NAME_PREFIX_MATCH))
+    with pytest.raises(UnsupportedTemplate, match="Segment of 3000 characters"):
+        compile_template(query).render("web", LONG)
+
+
+def test_a_filter_counts_the_length_of_a_substring_that_it_searches() -> None:
+    row = c.CheckServiceNode(c.Node(), WEB, [c.HealthCheck(output=LONG)] * 200)
+    wanted = compile_filter(f"{'y' * 1000} in Checks.Output", c.CheckServiceNode)
+    with pytest.raises(FilterError, match="takes too long"):
+        list(wanted.select([row]))

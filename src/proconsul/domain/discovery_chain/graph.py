@@ -97,7 +97,9 @@ class Graph:
         cost_max: int = sys.maxsize,
     ) -> None:
         self._service, self._datacenter, self._entries = service, datacenter, entries
-        self._plain, self._cost_left = plain, cost_max
+        self._plain, self._cost_max = plain, cost_max
+        self.cost = 0
+        """The work so far, in the units of `COST_MAX`."""
         self._default_protocol = protocol_of(None, entries.proxy)
         self._splitters: dict[str, Node] = {}
         self._resolvers: dict[str, Node] = {}
@@ -125,8 +127,8 @@ class Graph:
 
     def spend(self, cost: int) -> None:
         """Counts work on this chain. Raises `ChainTooLargeError` when it exceeds `cost_max`."""
-        self._cost_left -= cost
-        if self._cost_left < 0:
+        self.cost += cost
+        if self.cost > self._cost_max:
             raise ChainTooLargeError(
                 f"discovery chain {go_quote(self._service)} is too large: use fewer routes, splits, "
                 "redirects or failover datacenters"

@@ -122,10 +122,12 @@ def _joined(tests: list[Test], *, until: bool) -> Test:
 
 
 def _contains(wanted: str) -> Test:
+    cost = 1 + len(wanted) // 32  # a search may compare most of `wanted` at every position
+
     def holds(value: Any, meter: Meter) -> bool:
         if value is None:
             return False
-        meter.spend(len(value))
+        meter.spend(cost * len(value))
         return wanted in value
 
     return holds

@@ -25,10 +25,19 @@ _ESCAPES = (
 
 def to_json(value: object) -> bytes:
     """Returns compact JSON with the same bytes as Go's `json.Marshal`."""
+    return escape_html(unescaped_json(value))
+
+
+def unescaped_json(value: object) -> bytes:
+    """Returns compact JSON that still needs `escape_html`, which is faster for many rows together."""
     try:
-        data = _encoder.encode(value)
+        return _encoder.encode(value)
     except UnicodeEncodeError:
-        data = _encoder.encode(_replace_invalid(value))
+        return _encoder.encode(_replace_invalid(value))
+
+
+def escape_html(data: bytes) -> bytes:
+    """Escapes the same characters in JSON as Go's `json.HTMLEscape`."""
     for plain, escape in _ESCAPES:
         if plain[0] in data:  # searching for a single byte is several times faster
             data = data.replace(plain, escape)

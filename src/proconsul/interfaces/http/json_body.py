@@ -12,9 +12,9 @@ from typing import Any
 
 import msgspec
 
-from proconsul.domain.catalog import has_many_checks
-from proconsul.domain.golang.json import to_json
-from proconsul.runtime.encoder import encode_batches
+from proconsul.domain.catalog import is_large_row
+from proconsul.domain.golang.json import escape_html, to_json, unescaped_json
+from proconsul.runtime.encoder import join_batches
 
 _INDENT = b"    "
 
@@ -78,7 +78,8 @@ def _encode(value: Any, newline: bytes) -> Iterator[bytes]:
             separator = b","
         yield newline + b"}"
     else:
-        yield _format(value.view(value.content) if isinstance(value, Row) else value, newline)
+        shown = value.view(value.content) if isinstance(value, Row) else value
+        yield _format(unescaped_json(shown), newline)
 
 
 def _encode_rows(
@@ -86,29 +87,30 @@ def _encode_rows(
 ) -> Iterator[bytes]:
     is_map, inner = isinstance(rows, Mapping), newline and newline + _INDENT
 
-    def encode(batch: Any) -> bytes:
-        if view is not None:
-            batch = (
-                {key: view(row) for key, row in batch.items()} if is_map else [*map(view, batch)]
-            )
-        return _format(batch, newline)[1 : -1 - len(newline)]  # without its brackets
+    def encode(run: Any) -> Iterator[bytes]:
+        if not is_map:
+            return map(unescaped_json, map(view, run) if view else run)
+        pairs = ({key: view(run[key]) if view else run[key]} for key in sorted(run))
+        return (unescaped_json(pair)[1:-1] for pair in pairs)
 
-    separator, end = (b"{", b"}") if is_map else (b"[", b"]")
-    for are_large, run in [(False, rows)] if is_map else groupby(rows, has_many_checks):
+    start, end = (b"{", b"}") if is_map else (b"[", b"]")
+    separator = start
+    for are_large, run in [(False, rows)] if is_map else groupby(rows, is_large_row):
         if are_large and view is not None:
             for row in run:
                 yield separator + inner
                 yield from _encode(lists_as_rows(view(row)), inner)
                 separator = b","
         else:
-            for data in encode_batches(run, encode):
-                yield separator + data
+            for batch in join_batches(encode(run), b","):
+                data = _format(start + batch + end, newline)
+                yield separator + data[1 : -1 - len(newline)]  # without its brackets
                 separator = b","
     yield newline + end if rows else separator + end
 
 
-def _format(value: Any, newline: bytes) -> bytes:
-    data = to_json(value)
+def _format(unescaped: bytes, newline: bytes) -> bytes:
+    data = escape_html(unescaped)
     return (
         msgspec.json.format(data, indent=len(_INDENT)).replace(b"\n", newline) if newline else data
     )

@@ -54,6 +54,14 @@ def _completed(check: c.HealthCheck, node: str) -> c.HealthCheck:
     )
 
 
+def _copied_bytes(service: c.NodeService) -> int:
+    """Short tags, and the characters of a name that is not ASCII, take longer than their bytes suggest."""
+    slow_items = len(service.tags or ()) + (
+        0 if service.service.isascii() else len(service.service)
+    )
+    return len(encode((service.service, service.tags))) + 16 * slow_items
+
+
 def refuse_repeated_tags(
     tables: Tables, node: str, service: c.NodeService | None, checks: Sequence[c.HealthCheck]
 ) -> None:
@@ -63,7 +71,7 @@ def refuse_repeated_tags(
     services = {key: stored[key] for key in owners if key in stored}
     if service is not None:
         services[go_lower(service.id)] = service
-    sizes = {key: len(encode((row.service, row.tags))) for key, row in services.items()}
+    sizes = {key: _copied_bytes(row) for key, row in services.items()}
     if max(sizes.values(), default=0) <= _ORDINARY_TAGS_BYTES:
         return
     after = {**tables.checks.get(node, {}), **{go_lower(check.check_id): check for check in checks}}

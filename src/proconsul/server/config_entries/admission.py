@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from proconsul.domain.bounds import REPEATED_BYTES_MAX, size_of, too_long
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.discovery_chain.graph import (
     COST_MAX,
@@ -19,18 +20,23 @@ from proconsul.domain.discovery_chain.graph import (
     Graph,
 )
 from proconsul.domain.discovery_chain.types import ChainEntries
+from proconsul.domain.gateways import services_behind
 from proconsul.server.acl.filtering import require
+from proconsul.server.reads import RequestError, refuse
 from proconsul.state.config_graph import affected_chains
 from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
+from proconsul.util.nesting import VALUE_BYTES
 from proconsul.util.steps import Steps
 
 OF_CHAINS = (c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER)
 OF_SERVICES = (c.SERVICE_DEFAULTS, *OF_CHAINS)
-LOOKUPS_MAX = 500_000
+TOTAL_COST_MAX = 4 * COST_MAX
 """The limit for all chains that the state machine compiles for one change, which it does synchronously.
 Thousands of small entries may each lead to the same large chain."""
+WILDCARD_ROWS_MAX, SERVICES_MIN = 100_000, 1000
+"""A listener for `*` has a row for each service. A small catalog counts as `SERVICES_MIN`, as it may grow."""
 
 
 def require_for_entries(store: Store, service: str, allows: Callable[[str], bool]) -> None:
@@ -38,6 +44,20 @@ def require_for_entries(store: Store, service: str, allows: Callable[[str], bool
     it."""
     entries = (store.config_entries.find(kind, service) for kind in OF_SERVICES)
     require(all(map(allows, {service, *(entry.name for entry in entries if entry is not None)})))
+
+
+def check_derived_rows(store: Store, entry: c.ConfigEntry) -> None:
+    """Raises `RequestError` if the rows that every server derives from the entry would be too large."""
+    wildcards = sum(row.service.name == c.WILDCARD for row in services_behind(entry))
+    wildcards_max = WILDCARD_ROWS_MAX // max(len(store.tables.service_names), SERVICES_MIN) or 1
+    if wildcards > wildcards_max:
+        raise RequestError(
+            f"{wildcards} wildcards are too many, at most {wildcards_max} are allowed: name the services"
+        )
+    if isinstance(entry, c.ServiceIntentionsConfigEntry):
+        meta = size_of(entry.meta)
+        copies = (meta.chars + VALUE_BYTES * meta.values) * len(entry.sources or ())
+        refuse(too_long("Meta in all Sources", copies, REPEATED_BYTES_MAX))
 
 
 def check_chain_sizes(store: Store, entry: c.ConfigEntry, *, deleted: bool = False) -> Steps[None]:
@@ -48,11 +68,7 @@ def check_chain_sizes(store: Store, entry: c.ConfigEntry, *, deleted: bool = Fal
     if entry.kind not in OF_SERVICES:
         return
 
-    lookups = 0
-
     def lookup(kind: str, name: str) -> c.ConfigEntry | None:
-        nonlocal lookups
-        lookups += 1
         if kind == entry.kind and go_lower(name) == go_lower(entry.name):
             return None if deleted else entry
         return store.config_entries.find(kind, name)
@@ -60,6 +76,7 @@ def check_chain_sizes(store: Store, entry: c.ConfigEntry, *, deleted: bool = Fal
     entries = ChainEntries.of(lookup)
     compiled, _ = affected_chains(store.tables, entry.kind, entry.name, None)
     indirect = set(store.config_entries.leading_to(entry.name)) - compiled
+    cost = 0
     for service in [*sorted(compiled), *sorted(indirect)]:
         graph = Graph(service, "dc1", entries, cost_max=COST_MAX)
         try:
@@ -68,7 +85,8 @@ def check_chain_sizes(store: Store, entry: c.ConfigEntry, *, deleted: bool = Fal
             raise
         except ChainError:
             pass
-        if lookups > LOOKUPS_MAX and service in compiled:
+        cost += graph.cost
+        if cost > TOTAL_COST_MAX and service in compiled:
             raise ChainTooLargeError(
                 f"the {len(compiled)} discovery chains that depend on {go_quote(entry.name)} are too large "
                 "together: simplify or delete entries that refer to it"

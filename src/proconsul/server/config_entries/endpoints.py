@@ -30,6 +30,7 @@ from proconsul.server.config_entries.admission import (
     OF_CHAINS,
     OF_SERVICES,
     check_chain_sizes,
+    check_derived_rows,
     require_for_entries,
 )
 from proconsul.server.config_entries.bootstrap import bootstrap_config_entries
@@ -68,6 +69,7 @@ class ConfigEntries:
         self._require_write(entry, call)
         self._require_spellings(entry, call)
         check_fit(context.store, entry)
+        check_derived_rows(context.store, entry)
         async with self._alone(entry):
             await run_steps(check_chain_sizes(context.store, entry))
             if entry.kind == c.SERVICE_INTENTIONS:
@@ -205,9 +207,9 @@ class ConfigEntries:
         names = [row.id for row in request.upstream_ids or ()] or list(request.upstreams or ())
         upstreams: dict[str, dict[str, Any]] = {}
         default = default_protocol(proxy)
-        for name in names:
-            defaults = entries.of_type(c.ServiceConfigEntry, name).value
-            own = defaults.protocol if defaults is not None else ""
+        for name in dict.fromkeys(names):
+            defaults = entries.find(c.SERVICE_DEFAULTS, name)
+            own = defaults.protocol if isinstance(defaults, c.ServiceConfigEntry) else ""
             if (protocol := own or default) is not None:
                 upstreams[name] = {"protocol": protocol}
         fields = _overlaid(proxy, service or c.ServiceConfigEntry())

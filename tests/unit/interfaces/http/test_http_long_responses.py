@@ -340,5 +340,5 @@ def test_tags_that_many_checks_repeat_are_not_encoded_in_one_call(
     }
     response = asyncio.run(ask(make(found)[0], "GET", f"/v1/{path}{query}"))
     assert max(map(len, response.chunks)) < 250_000
-    monkeypatch.setattr("proconsul.interfaces.http.json_body.has_many_checks", lambda _: False)
+    monkeypatch.setattr("proconsul.interfaces.http.json_body.is_large_row", lambda _: False)
     assert whole(response) == whole(asyncio.run(ask(make(found)[0], "GET", f"/v1/{path}{query}")))

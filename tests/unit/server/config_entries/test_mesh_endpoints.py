@@ -388,7 +388,7 @@ def test_the_many_services_of_a_gateway_are_watched_together() -> None:
 def test_one_entry_cannot_make_the_state_machine_compile_many_large_chains(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(admission, "LOOKUPS_MAX", 200)
+    monkeypatch.setattr(admission, "TOTAL_COST_MAX", 15_000)
     server = MeshServerInMemory()
 
     def redirect(name: str, target: str) -> None:
@@ -403,3 +403,24 @@ def test_one_entry_cannot_make_the_state_machine_compile_many_large_chains(
     with pytest.raises(DomainError, match='21 discovery chains that depend on "hub" are too large'):
         redirect("hub", "hop0")
     redirect("hub", "hop20")
+    to_itself = {"*": {"Datacenters": ["dc1"] * 20}}
+    with pytest.raises(DomainError, match="too large together"):
+        server.write({"Kind": "service-resolver", "Name": "hub", "Failover": to_itself})
+
+
+def test_wildcard_listeners_times_services_are_limited() -> None:
+    server, gateway = MeshServerInMemory(), {"Kind": "ingress-gateway", "Name": "in"}
+    listeners = [
+        {"Port": n + 1, "Protocol": "http", "Services": [{"Name": "*"}]} for n in range(101)
+    ]
+    assert server.write(gateway | {"Listeners": listeners[:100]})
+    with pytest.raises(RequestError, match="101 wildcards are too many"):
+        server.write(gateway | {"Listeners": listeners})
+
+
+def test_the_metadata_that_all_intentions_of_an_entry_repeat_is_limited() -> None:
+    meta = {str(n): "x" * 512 for n in range(64)}
+    sources = [{"Name": str(n), "Action": "allow"} for n in range(1000)]
+    entry = {"Kind": "service-intentions", "Name": "web", "Meta": meta, "Sources": sources}
+    with pytest.raises(RequestError, match="Meta in all Sources"):
+        MeshServerInMemory().write(entry)
