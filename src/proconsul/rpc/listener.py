@@ -52,6 +52,8 @@ STREAMS_PER_CONNECTION = 200
 """A client's limit of streams, on all its connections together, is this times its limit of connections."""
 MOVES_MAX = 6
 """How many connections move to the main loop concurrently. Each costs it a third of a millisecond."""
+DRAIN_S = 10.0
+"""How long the streams of a closed connection may take to end. The rest is cancelled together."""
 
 StreamHandler: TypeAlias = Callable[[PushStream], Awaitable[None]]
 """Owns the stream until it returns. Then the connection is closed."""
@@ -304,6 +306,7 @@ class RpcListener:
             )
             try:
                 await session.wait_closed()
+                await scope.ended(DRAIN_S)
             finally:
                 session.abort()
 

@@ -96,6 +96,7 @@ class RpcServerSession:
             if not self._abandoned or self._task is None or self._task.uncancel() > 0:
                 raise
         finally:
+            self._task = None  # a cancelled task refers to this frame, which would form a cycle
             stream.on_end(None)
             self._hold(0, 0)
         await stream.aclose()

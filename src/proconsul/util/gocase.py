@@ -9,10 +9,13 @@ from __future__ import annotations
 import re
 from functools import cache, lru_cache
 
-_BEFORE_UNICODE_13 = re.compile(
-    r"[^\u1c89\u2c2f\ua7c0\ua7c7-\ua7f5\U00010570-\U00010595\U00010d50-\U00010d65\U00016ea0-\U00016eb8]+"
+_LATER_CAPITALS = (
+    r"\u1c89\u2c2f\ua7c0\ua7c7-\ua7f5"
+    r"\U00010570-\U00010595\U00010d50-\U00010d65\U00016ea0-\U00016eb8"
 )
-"""This matches everything except the capital letters that Consul 1.8 does not know."""
+"""The capital letters that Consul 1.8 does not know."""
+_BEFORE_UNICODE_13 = re.compile(f"[^{_LATER_CAPITALS}]+")
+_AS_IN_PYTHON = re.compile(rf"[^İΣ\udc80-\udcff{_LATER_CAPITALS}]*+")
 _ESCAPED_BYTES = range(0xDC80, 0xDD00)
 _EXCEPTIONS = {ord("İ"): "i", ord("Σ"): "\u03c3"} | dict.fromkeys(_ESCAPED_BYTES, "\ufffd")
 
@@ -27,7 +30,7 @@ def go_lower(name: str) -> str:
 @lru_cache(maxsize=8)
 def _lower_unicode(name: str) -> str:
     """This is slow, and one command may repeat a long name for each of thousands of checks."""
-    return name.translate(_lower_table())
+    return name.lower() if _AS_IN_PYTHON.fullmatch(name) else name.translate(_lower_table())
 
 
 @cache

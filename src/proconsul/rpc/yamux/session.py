@@ -37,6 +37,8 @@ log = logging.getLogger("proconsul.rpc")
 
 CONTROL_BACKLOG_BYTES = 4 * 1024 * 1024
 """If a peer reads nothing but makes us answer (pings, resets), it is disconnected beyond this."""
+LOST_STREAMS_MAX = 64
+"""How many streams of a closed session are woken in one loop iteration."""
 DATA_BACKLOG_BYTES, SHORT_DATA_BYTES = 1024 * 1024, 4096
 """While this much waits for the connection, streams hold their data back. The windows of a few dozen streams
 would otherwise exceed `CONTROL_BACKLOG_BYTES`. Writes of up to `SHORT_DATA_BYTES` wait only at
@@ -273,6 +275,13 @@ class YamuxSession:
                     stream.window_opened()
                 await asyncio.sleep(0)
 
+    def _lose(self, streams: list[YamuxStream], error: StreamError) -> None:
+        """Reports the end of the session. Thousands of streams learn of it over several loop iterations."""
+        if rest := streams[LOST_STREAMS_MAX:]:
+            self._loop.call_soon(self._lose, rest, error)
+        for stream in streams[:LOST_STREAMS_MAX]:
+            stream.lose(error)
+
     def _catch_up(self) -> None:
         """Handles frames that were left over, since each loop iteration handles a limited number."""
         self._catching_up = False
@@ -346,9 +355,7 @@ class YamuxSession:
         if self._everywhere is not None:
             hold_unfinished(self._everywhere, self, 0)
         streams, self._streams = self._streams, {}
-        error = StreamError(f"session shutdown: {reason}")
-        for stream in streams.values():
-            stream.lose(error)
+        self._lose(list(streams.values()), StreamError(f"session shutdown: {reason}"))
         self._can_open.wake()
         self._over.wake()
         if reason == "keepalive timeout":
