@@ -123,7 +123,7 @@ def _answer(store: Store, path: str) -> tuple[int, object]:
             _each(json_view),
         ),
         "internal/federation-states": lambda: (store.federation.all(), _each(state_view)),
-        "internal/ui": lambda: (catalog.node_dump(), _each(_node_with_all)),
+        "internal/ui": lambda: (run_to_completion(catalog.node_dump()), _each(_node_with_all)),
         "kv/?recurse": lambda: (run_to_completion(store.kv.entries("")), _each(entry_view)),
         "kv/?keys": lambda: (run_to_completion(store.kv.keys("")), list),
         "catalog/services": lambda: (run_to_completion(catalog.services()), dict),

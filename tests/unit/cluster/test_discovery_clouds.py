@@ -268,9 +268,10 @@ def test_arguments_that_do_not_do(entry: str, text: str, monkeypatch: pytest.Mon
         discover(entry)
 
 
-def test_every_cloud_has_a_name_and_help() -> None:
+def test_every_cloud_is_documented() -> None:
+    page = (Path(__file__).parents[3] / "docs/discovery.md").read_text()
     for make in CLOUD_PROVIDERS:
-        assert f'"{make().name}"' in make().help()
+        assert f'"{make().name}"' in page
 
 
 def test_without_libcloud_the_extra_is_named(

@@ -295,21 +295,17 @@ def test_errors_of_discover_begin_as_go_discovers(entry: str, error: str) -> Non
     run(main)
 
 
-def test_names_and_help() -> None:
+def test_names() -> None:
     discover = Discover(default_providers())
     assert discover.names == [
         "aliyun", "aws", "azure", "digitalocean", "dns", "gce", "linode", "os", "packet",
         "scaleway", "srv",
     ]  # fmt: skip
-    assert "tag_key" in discover.help()
 
 
 def test_a_plugin() -> None:
     class Fixed:
         name = "fixed"
-
-        def help(self) -> str:
-            return "fixed"
 
         async def addrs(self, args: Mapping[str, str]) -> list[str]:
             return [args["address"]]

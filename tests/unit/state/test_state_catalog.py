@@ -177,7 +177,7 @@ def test_deleting_a_node_deletes_everything_on_it(world: World) -> None:
     world.register("n", _service("web"), check=check, id="11111111-2222-3333-4444-555555555555")
     world.deregister("n")
     assert world.catalog.nodes()[:2] == (11, [])
-    assert world.catalog.node_dump().value == []
+    assert run_to_completion(world.catalog.node_dump()).value == []
     assert world.catalog.checks_in_state("any").value == []
     assert world.catalog.node_by_id("11111111-2222-3333-4444-555555555555").value is None
 

@@ -20,19 +20,6 @@ class DnsProvider:
 
     name = "dns"
 
-    def help(self) -> str:
-        """Describes the arguments to people."""
-        return """DNS:
-
-    provider:  "dns"
-    host:      The name to look up
-    type:      "A", "AAAA" or "SRV". Without it, the system's resolver is used, which also reads
-               /etc/hosts
-    port:      The port to add to addresses. SRV records contain their own
-    resolver:  ip or ip:port of the DNS server to use. Defaults to those in /etc/resolv.conf
-    timeout:   How long one server may take, e.g. "2s"
-"""
-
     async def addrs(self, args: Mapping[str, str]) -> list[str]:
         """Returns addresses, with a port if one is known. Raises `DiscoveryError`."""
         host, kind = args.get("host", ""), args.get("type", "").upper()
@@ -77,17 +64,6 @@ class SrvProvider:
     """go-discover's `srv`. It looks up `_service._proto.domain` and returns the records' names and ports."""
 
     name = "srv"
-
-    def help(self) -> str:
-        """Describes the arguments to people."""
-        return """SRV:
-
-    provider:   "srv"
-    service:    The SRV service to filter on
-    proto:      The protocol to filter on
-    domain:     The SRV domain to filter on
-    resolver:   ip or ip:port of the DNS server to use (only in proconsul)
-"""
 
     async def addrs(self, args: Mapping[str, str]) -> list[str]:
         """Returns `name:port` of each SRV record. Raises `DiscoveryError`."""

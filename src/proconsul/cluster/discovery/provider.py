@@ -23,10 +23,6 @@ class Provider(Protocol):
         """The name after `provider=`."""
         ...
 
-    def help(self) -> str:
-        """Describes the arguments to people."""
-        ...
-
     async def addrs(self, args: Mapping[str, str]) -> list[str]:
         """Returns the addresses (`host` or `host:port`) that match `args`. Raises `DiscoveryError`."""
         ...

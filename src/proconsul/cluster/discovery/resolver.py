@@ -58,10 +58,6 @@ class Discover:
         """The names of the providers."""
         return sorted(self._providers)
 
-    def help(self) -> str:
-        """Describes the arguments of every provider."""
-        return "\n".join(self._providers[name].help() for name in self.names)
-
     def provider(self, entry: str) -> tuple[Provider, dict[str, str]]:
         """Returns an entry's provider and arguments. Raises `DiscoveryError` with go-discover's text."""
         try:

@@ -38,7 +38,7 @@ class Internal:
         wanted = await load_filter(options.filter if node is None else "", c.NodeInfo)
 
         def query() -> Steps[ScanResult]:
-            index, rows, watch = self._context.store.catalog.node_dump(
+            index, rows, watch = yield from self._context.store.catalog.node_dump(
                 node, readable=authorizer.node_read_any()
             )
             if not authorizer.is_unrestricted():

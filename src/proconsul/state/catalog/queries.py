@@ -42,7 +42,7 @@ from proconsul.state.tables import (
 )
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
-from proconsul.util.steps import Steps, filter_rows, run_to_completion
+from proconsul.util.steps import Steps, filter_rows, map_rows, run_to_completion
 
 _UUID_PREFIX_LENGTH_MIN = 2
 _MERGED_WATCHES_MAX = 64
@@ -343,7 +343,7 @@ class CatalogQueries:
 
     def node_dump(
         self, name: str | None = None, *, readable: bool = True
-    ) -> QueryResult[list[NodeInfo]]:
+    ) -> Steps[QueryResult[list[NodeInfo]]]:
         """All nodes with everything on them, or one; if they are not `readable`, only their index."""
         t = self._tables()
         tables = (NODES, SERVICES, CHECKS)
@@ -355,9 +355,11 @@ class CatalogQueries:
             keys = [key] if key in t.nodes else []
             watched = (("node", key), ("node-services", key), ("node-checks", key))
             index, watch = self._index_and_watch(tables, *watched)
-        rows = [
-            node_info(t.nodes[key], t.services.get(key, {}), t.checks.get(key, {}))
+        # The tables may change between two batches.
+        copies = [
+            (t.nodes[key], dict(t.services.get(key, {})), dict(t.checks.get(key, {})))
             for key in keys
             if readable
         ]
+        rows = yield from map_rows(copies, lambda parts: node_info(*parts))
         return QueryResult(index, rows, watch)

@@ -19,6 +19,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Method
 from proconsul.server.reads import RequestError
+from proconsul.util.steps import run_to_completion
 
 WEB = 'service "web" { policy = "write" }'
 SEES_NODES = 'node_prefix "" { policy = "read" }'
@@ -98,9 +99,9 @@ TAKEN_OVER = [
 def test_a_transaction_changes_nothing_that_belongs_to_another_service(
     server: ServerInMemory, op: txn.TxnOp
 ) -> None:
-    before = server.store.catalog.node_dump().value
+    before = run_to_completion(server.store.catalog.node_dump()).value
     assert errors_of(applied(server, may(WEB), op)) == [(0, DENIED)]
-    assert server.store.catalog.node_dump().value == before
+    assert run_to_completion(server.store.catalog.node_dump()).value == before
 
 
 def test_a_transaction_changes_what_belongs_to_its_service(server: ServerInMemory) -> None:

@@ -19,22 +19,6 @@ from proconsul.cluster.discovery.provider import DiscoveryError
 
 PAGE_INSTANCES = 1000
 
-_HELP = """Amazon AWS:
-
-    provider:          "aws"
-    region:            The AWS region. Default to region of instance.
-    tag_key:           The tag key to filter on
-    tag_value:         The tag value to filter on
-    addr_type:         "private_v4", "public_v4" or "public_v6". Defaults to "private_v4".
-    access_key_id:     The AWS access key to use
-    secret_access_key: The AWS secret access key to use
-    session_token:     The session token that belongs to temporary keys
-    endpoint:          The URL of the EC2 API, if not the region's public one
-
-    Without keys, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY are used, or else the instance's
-    role. The only IAM permission needed is 'ec2:DescribeInstances'.
-"""
-
 
 def _look_up(args: Args, endpoint: ApiEndpoint | None, secrets: Secrets) -> list[str]:
     if args.get("service", "ec2") == "ecs":
@@ -91,7 +75,6 @@ def _credentials(args: Args) -> tuple[str, str, str | None]:
 aws = partial(
     CloudProvider,
     "aws",
-    _HELP,
     _look_up,
     environment=("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"),
 )

@@ -27,25 +27,6 @@ from proconsul.cluster.discovery.provider import DiscoveryError
 NETWORK_API = "2023-09-01"
 SCALE_SET_API = "2018-10-01"
 
-_HELP = """Microsoft Azure:
-
-    provider:          "azure"
-    tenant_id:         The id of the tenant (or ARM_TENANT_ID)
-    client_id:         The id of the client (or ARM_CLIENT_ID)
-    subscription_id:   The id of the subscription (or ARM_SUBSCRIPTION_ID)
-    secret_access_key: The authentication credential (or ARM_CLIENT_SECRET)
-
-    Without tenant, client and credential, the machine's managed identity is used.
-
-    Use these for tags of network interfaces:
-    tag_name:          The name of the tag to filter on
-    tag_value:         The value of the tag to filter on
-
-    Use these for Virtual Machine Scale Sets (deployed in Uniform mode):
-    resource_group:    The name of the resource group to filter on
-    vm_scale_set:      The name of the virtual machine scale set to filter on
-"""
-
 
 def _look_up(args: Args, endpoint: ApiEndpoint | None, secrets: Secrets) -> list[str]:
     tag = (args.get("tag_name", ""), args.get("tag_value", ""))
@@ -138,4 +119,4 @@ def _addresses(interfaces: Any, tag: tuple[str, str] | None) -> list[str]:
     return out
 
 
-azure = partial(CloudProvider, "azure", _HELP, _look_up, environment=("ARM_CLIENT_SECRET",))
+azure = partial(CloudProvider, "azure", _look_up, environment=("ARM_CLIENT_SECRET",))

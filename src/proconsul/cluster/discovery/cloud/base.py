@@ -63,7 +63,6 @@ class CloudProvider(Struct, frozen=True):
     """A `Provider` whose `look_up` blocks and therefore runs on a thread."""
 
     name: str
-    help_text: str
     look_up: LookUp
     endpoint: str = ""
     """The URL of the API and of its tokens, if not the public one."""
@@ -72,10 +71,6 @@ class CloudProvider(Struct, frozen=True):
     threads: WorkerPool = field(
         default_factory=lambda: WorkerPool("discovery", CALLS_MAX, calls_max=CALLS_MAX)
     )
-
-    def help(self) -> str:
-        """Describes the arguments to people."""
-        return self.help_text
 
     async def addrs(self, args: Args) -> list[str]:
         """Returns the addresses that match `args`. Raises `DiscoveryError`."""

@@ -31,21 +31,6 @@ PAGE_INSTANCES = 500
 _STOPPED = ("STOPPING", "STOPPED", "SUSPENDING", "SUSPENDED", "TERMINATED")
 _SERVICE_ACCOUNT = ("client_email", "private_key")
 
-_HELP = """Google Cloud:
-
-    provider:         "gce"
-    project_name:     The name of the project. discovered if not set
-    tag_value:        The tag value to filter on.
-    label_key:        The label key to filter on. Required if label_value is set.
-    label_value:      The label value to filter on. Required if label_key is set.
-    zone_pattern:     A regular expression for filtering zones, e.g. us-west1-.*
-    credentials_file: The path to a service account's key (JSON). Without it, the file in
-                      GOOGLE_APPLICATION_CREDENTIALS is used, or else the machine's service account.
-
-    Tag and label can be combined: only instances with both are returned. The only permission
-    needed is 'compute.instances.list'.
-"""
-
 
 def _look_up(args: Args, endpoint: ApiEndpoint | None, secrets: Secrets) -> list[str]:
     tag, key, value = (args.get(name, "") for name in ("tag_value", "label_key", "label_value"))
@@ -138,4 +123,4 @@ def _addresses(instances: list[dict[str, Any]], tag: str, label: tuple[str, str]
     return out
 
 
-gce = partial(CloudProvider, "gce", _HELP, _look_up)
+gce = partial(CloudProvider, "gce", _look_up)

@@ -18,29 +18,6 @@ from proconsul.cluster.discovery.provider import DiscoveryError
 
 PAGE_MACHINES = 100
 
-_ALIYUN_HELP = """Aliyun(Alibaba Cloud):
-
-    provider:          "aliyun"
-    region:            The Aliyun region.
-    tag_key:           The tag key to filter on
-    tag_value:         The tag value to filter on
-    access_key_id:     The Aliyun access key to use
-    access_key_secret: The Aliyun access key secret to use
-    endpoint:          The URL of the ECS API, e.g. https://ecs.eu-central-1.aliyuncs.com
-
-    The required RAM permission is 'ecs:DescribeInstances'.
-"""
-
-_PACKET_HELP = """Equinix Metal (Packet):
-
-    provider:     "packet"
-    project:      UUID of the project. Required (or PACKET_PROJECT)
-    auth_token:   Authentication token. Required (or PACKET_AUTH_TOKEN)
-    url:          URL of the REST API, if not the public one (or PACKET_URL)
-    address_type: "private_v4", "public_v4" or "public_v6". Defaults to "private_v4"
-    facility:     Filter for facilities, e.g. "ewr1,ams1"
-    tag:          Filter by tags, e.g. "tag1,tag2": devices with any of them
-"""
 
 _ALIYUN_ADDRESSES = ("InnerIpAddress/IpAddress", "VpcAttributes/PrivateIpAddress/IpAddress")
 
@@ -114,5 +91,5 @@ def _packet_addresses(device: dict[str, Any], kind: str) -> list[str]:
     ]
 
 
-aliyun = partial(CloudProvider, "aliyun", _ALIYUN_HELP, _aliyun)
-packet = partial(CloudProvider, "packet", _PACKET_HELP, _packet, environment=("PACKET_AUTH_TOKEN",))
+aliyun = partial(CloudProvider, "aliyun", _aliyun)
+packet = partial(CloudProvider, "packet", _packet, environment=("PACKET_AUTH_TOKEN",))

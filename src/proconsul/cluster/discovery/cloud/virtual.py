@@ -21,54 +21,11 @@ from proconsul.cluster.discovery.cloud.base import (
 from proconsul.cluster.discovery.cloud.metadata import openstack_project
 from proconsul.cluster.discovery.provider import DiscoveryError
 
-_DIGITALOCEAN_HELP = """DigitalOcean:
-
-    provider:  "digitalocean"
-    region:    The DigitalOcean region to filter on
-    tag_name:  The tag name to filter on
-    api_token: The DigitalOcean API token to use
-"""
-
-_LINODE_HELP = """Linode:
-
-    provider:     "linode"
-    api_token:    The Linode API token to use (or LINODE_TOKEN)
-    region:       The Linode region to filter on
-    tag_name:     The tag name to filter on
-    address_type: "private_v4", "public_v4" or "public_v6". (default: "private_v4")
-"""
-
-_SCALEWAY_HELP = """Scaleway:
-
-    provider:     "scaleway"
-    organization: The Scaleway organization access key
-    tag_name:     The tag name to filter on
-    token:        The Scaleway API access token
-    region:       The zone, e.g. "fr-par-1" (the default) or "nl-ams-1"
-    addr_type:    "private_v4", "public_v4" or "public_v6". Defaults to "private_v4". For machines
-                  in Private Networks, the API lists only public addresses
-"""
 _SCALEWAY_HOST = "api.scaleway.com"
 _SCALEWAY_ZONES = {"": "fr-par-1", "par1": "fr-par-1", "ams1": "nl-ams-1"}
 """Zone names of the old API, which go-discover's documentation still uses."""
 _SCALEWAY_PAGE = 100
 _SCALEWAY_STOPPED = ("stopped", "stopped in place", "stopping", "locked")
-
-_OPENSTACK_HELP = """Openstack:
-
-    provider:     "os"
-    auth_url:     The endpoint of OS identity
-    project_id:   The id of the project (tenant id)
-    project_name: The name of the project (tenant name)
-    domain_name:  The domain of user and project
-    region:       The region. Defaults to RegionOne
-    tag_key:      The tag key to filter on
-    tag_value:    The tag value to filter on
-    user_name:    The user used to authenticate
-    password:     The password of the provided user
-
-    Variables can also be provided by environmental variables (OS_AUTH_URL, OS_USERNAME, ...).
-"""
 
 
 def _digitalocean(args: Args, endpoint: ApiEndpoint | None, _secrets: Secrets) -> list[str]:
@@ -171,7 +128,7 @@ def _openstack(args: Args, endpoint: ApiEndpoint | None, _secrets: Secrets) -> l
     ]
 
 
-digitalocean = partial(CloudProvider, "digitalocean", _DIGITALOCEAN_HELP, _digitalocean)
-linode = partial(CloudProvider, "linode", _LINODE_HELP, _linode, environment=("LINODE_TOKEN",))
-scaleway = partial(CloudProvider, "scaleway", _SCALEWAY_HELP, _scaleway)
-openstack = partial(CloudProvider, "os", _OPENSTACK_HELP, _openstack, environment=("OS_PASSWORD",))
+digitalocean = partial(CloudProvider, "digitalocean", _digitalocean)
+linode = partial(CloudProvider, "linode", _linode, environment=("LINODE_TOKEN",))
+scaleway = partial(CloudProvider, "scaleway", _scaleway)
+openstack = partial(CloudProvider, "os", _openstack, environment=("OS_PASSWORD",))
