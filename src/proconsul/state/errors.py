@@ -1,4 +1,4 @@
-"""Errors of the state store. The FSM returns them as results; endpoints turn them into results."""
+"""Errors of the state store. The FSM returns them as results; endpoints raise them again."""
 
 from __future__ import annotations
 

@@ -269,9 +269,9 @@ def test_arguments_that_do_not_do(entry: str, text: str, monkeypatch: pytest.Mon
 
 
 def test_every_cloud_is_documented() -> None:
-    page = (Path(__file__).parents[3] / "docs/discovery.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/reference.md").read_text()
     for make in CLOUD_PROVIDERS:
-        assert f'"{make().name}"' in page
+        assert f"| `{make().name}` " in page
 
 
 def test_without_libcloud_the_extra_is_named(

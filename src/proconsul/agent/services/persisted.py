@@ -46,7 +46,7 @@ class NotKeptError(ProconsulError):
     def __init__(self, error: OSError) -> None:
         super().__init__(
             f"nothing was changed, since it cannot be written to {error.filename}: "
-            f"{error.strerror}; make room there and try again"
+            f"{error.strerror}; free some space there and try again"
         )
 
 
