@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import logging
+import math
 import os
 from collections.abc import Iterator
 from contextlib import AbstractContextManager
@@ -12,6 +13,8 @@ from typing import TYPE_CHECKING
 import pytest
 from hypothesis import HealthCheck, settings
 
+from proconsul.runtime.clients import client
+from proconsul.runtime.scheduler import budget_s
 from proconsul.testing import peers
 
 if TYPE_CHECKING:
@@ -58,6 +61,13 @@ def _same_log_level() -> Iterator[None]:
     logger.setLevel(level)
 
 
+@pytest.fixture(autouse=True)
+def _no_current_request() -> None:
+    """A handler that an earlier test called outside of a task has left its client and its time limit."""
+    client.set("")
+    budget_s.set(math.inf)
+
+
 @pytest.fixture(scope="session")
 def worlds() -> Worlds:
     """Worlds that are still starting: these tests measure how long a federation needs."""
@@ -73,9 +83,9 @@ def worlds() -> Worlds:
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Files that state a longer timeout go first, that no worker is left with one at the end."""
-    items.sort(key=_patience_s, reverse=True)
+    items.sort(key=_timeout_s, reverse=True)
 
 
-def _patience_s(item: pytest.Item) -> float:
+def _timeout_s(item: pytest.Item) -> float:
     stated = item.get_closest_marker("timeout")
     return max(TEST_TIMEOUT_S, stated.args[0]) if stated and stated.args else TEST_TIMEOUT_S

@@ -20,7 +20,6 @@ from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.rpc.table import Method
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import WireError
-from proconsul.util.steps import run_to_completion
 from proconsul.wire import dns
 
 
@@ -75,7 +74,7 @@ def _template(data: bytes) -> object:
     service = ServiceQuery(service=text, tags=[text])
     template = QueryTemplateOptions(type="name_prefix_match", regexp="^a-(.*)$")
     compiled = compile_template(PreparedQuery(template=template, service=service))
-    return run_to_completion(compiled.render(text))
+    return compiled.render(text)
 
 
 def _dns_samples() -> list[bytes]:

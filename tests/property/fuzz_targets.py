@@ -34,7 +34,7 @@ from proconsul.domain.acl.rules import RulesError, Syntax
 from proconsul.domain.acl.translate import translate_legacy_rules
 from proconsul.domain.base import GoStruct, SelfMarshalled, decode, encode, raw_bytes
 from proconsul.domain.catalog import CheckServiceNode, HealthCheck, NodeService, RegisterRequest
-from proconsul.domain.config_entries.entry import ConfigEntryError, InvalidEntryError
+from proconsul.domain.config_entries.entry import ConfigEntry, ConfigEntryError, InvalidEntryError
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.decoding import decode_large, token_in
@@ -378,6 +378,8 @@ def _filled(type_: Any, depth: int = 0) -> Any:
     origin = get_origin(type_)
     if origin in {UnionType, Union}:
         return _filled(next(a for a in get_args(type_) if a is not NoneType), depth)
+    if type_ is ConfigEntry:
+        return from_map({"Kind": "service-defaults", "Name": "web", "Protocol": "http"})
     if type_ is msgspec.Raw:
         return raw_bytes(b"value")
     if origin is tuple:

@@ -35,7 +35,7 @@ CLUSTER = "11111111-2222-3333-4444-555555555555"
 
 
 class Datacenter:
-    """Commands applied at once; time stands still unless a test moves it."""
+    """Commands applied synchronously; time stands still unless a test moves it."""
 
     def __init__(self, name: str = "dc1", *, is_primary: bool = True, **initial: Any) -> None:
         self.datacenter, self.index = name, 0

@@ -1,4 +1,4 @@
-"""Measures the turns of the event loop in calls of functions, which is the same on every machine."""
+"""Measures the loop iterations in calls of functions, which is the same on every machine."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Calls:
             self.count += 1
 
     async def most_in_an_iteration(self, work: Callable[[], Any]) -> int:
-        """Returns the most calls in one turn of the loop while `work` runs, which may be refused."""
+        """Returns the most calls in one loop iteration while `work` runs, which may be refused."""
         task, most = asyncio.ensure_future(work()), 0
         sys.setprofile(self.note)
         try:

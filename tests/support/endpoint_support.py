@@ -136,7 +136,7 @@ class ServerInMemory:
         self.consistent += 1
 
     async def settled(self, _type: MessageType, _request: Any) -> None:
-        """Nothing is ever under way."""
+        """Nothing is ever in flight."""
 
     async def apply(
         self, type_: MessageType, request: Any, *, may_ignore: bool = False, encoded: bytes = b""

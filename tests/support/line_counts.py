@@ -1,4 +1,4 @@
-"""Measures how much work runs in one turn of the event loop, in lines of Python instead of time."""
+"""Measures how much work runs in one loop iteration, in lines of Python instead of time."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Lines:
         return self._trace
 
     async def busiest_iteration(self, work: Awaitable[Any]) -> int:
-        """Returns the most lines that ran in one turn of the loop until `work` was done."""
+        """Returns the most lines that ran in one loop iteration until `work` was done."""
         most, tracer = 0, sys.gettrace()
         use_clock(self.clock)
         sys.settrace(self._trace)

@@ -29,8 +29,8 @@ def tokens(*, agent: str = "", default: str = "") -> AgentTokens:
     return found
 
 
-async def all_rights(_token: str) -> Authorizer:
-    """The rights of every token if ACLs are disabled."""
+async def all_permissions(_token: str) -> Authorizer:
+    """The permissions of every token if ACLs are disabled."""
     return EVERYTHING
 
 

@@ -40,7 +40,7 @@ def test_an_error_quotes_only_the_beginning_of_a_huge_value() -> None:
     assert f"'{'v' * 600}'" in (check_node_meta({"k": "v" * 600}) or "")
 
 
-def test_a_monitor_gets_its_backlog_in_portions() -> None:
+def test_a_monitor_gets_its_backlog_in_batches() -> None:
     wake = Mock()
     with closing(logs.Monitor("debug", as_json=False, wake=wake)) as monitor:
         for _ in range(100):
@@ -56,7 +56,7 @@ def test_escapes_count_towards_the_length_of_a_line() -> None:
     assert len(logs.TextFormatter().format(record)) < logs.LINE_CHARS_MAX + 100
 
 
-def test_a_handler_gets_a_body_that_is_sent_in_pieces() -> None:
+def test_a_handler_gets_a_body_that_is_sent_in_chunks() -> None:
     async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         head = await reader.readuntil(b"\r\n\r\n")
         status = 200 if b"Content-Length: 6\r\n" in head else 400

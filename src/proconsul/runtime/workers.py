@@ -94,7 +94,7 @@ def _report(call: Callable[[], object], result: Future[Any]) -> None:
         return
     try:
         result.set_result(call())
-    except BaseException as error:  # noqa: BLE001 - raised again where it is awaited
+    except BaseException as error:  # noqa: BLE001, ASYNC103 - raised again where it is awaited
         # asyncio's futures refuse `StopIteration`, and a panic of a Rust extension is no `Exception`.
         is_usual = isinstance(error, Exception) and not isinstance(error, StopIteration)
         result.set_exception(error if is_usual else RuntimeError(repr(error)))

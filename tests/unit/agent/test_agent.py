@@ -184,7 +184,7 @@ def test_the_checks_of_thousands_of_instances_are_sorted_out_once() -> None:
     assert_brief(sorting_out, 0.2)
 
 
-def test_sidecars_that_are_registered_at_once_get_different_ports(tmp_path: Path) -> None:
+def test_sidecars_that_are_registered_concurrently_get_different_ports(tmp_path: Path) -> None:
     async def test() -> None:
         agent = _agent("s1", tmp_path)
         async with _running(agent):
@@ -283,8 +283,8 @@ def test_the_first_comparison_waits_for_the_first_probes(monkeypatch: pytest.Mon
 
             monkeypatch.setattr(agent.anti_entropy, "run", compare)
             loop = asyncio.get_running_loop()
-            for patience_s, result_after_s in ((30.0, 0.05), (0.05, 30.0)):
-                monkeypatch.setattr(agent_module, "FIRST_PROBES_S", patience_s)
+            for timeout_s, result_after_s in ((30.0, 0.05), (0.05, 30.0)):
+                monkeypatch.setattr(agent_module, "FIRST_PROBES_S", timeout_s)
                 at = loop.time() + result_after_s
                 monkeypatch.setattr(
                     agent.registrations, "first_results", lambda at=at: loop.time() >= at

@@ -49,7 +49,7 @@ class Servers:
         self.authorizer: Authorizer | None = AllowAll()
         self.nodes: list[CheckServiceNode] | None = None
 
-    async def rights(self, _token: str) -> Authorizer | None:
+    async def permissions(self, _token: str) -> Authorizer | None:
         return self.authorizer
 
     def change(self, error: Exception | None = None) -> None:
@@ -81,7 +81,7 @@ def run(
                 random.Random(1),
                 Metrics(),
                 options or CacheOptions(),
-                servers.rights,
+                servers.permissions,
             )
             await test(cache, servers)
             cache.close()
@@ -259,7 +259,9 @@ def test_a_client_that_asks_for_much_makes_room_at_its_own_expense(
     run(test)
 
 
-def test_what_there_is_no_room_for_is_asked_of_the_servers(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_what_there_is_no_capacity_for_is_asked_of_the_servers(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(cache_entries, "ENTRIES_PER_CLIENT_MAX", 1)
 
     async def test(cache: Cache, servers: Servers) -> None:
@@ -366,7 +368,7 @@ def test_fetches_of_an_entry_are_limited() -> None:
 
 
 async def pass_iterations() -> None:
-    """More turns of the loop than anything that does not wait for time needs."""
+    """More loop iterations than anything that does not wait for time needs."""
     for _ in range(20):
         await asyncio.sleep(0)
 

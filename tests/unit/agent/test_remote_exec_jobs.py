@@ -71,15 +71,15 @@ def test_a_job_is_acknowledged_run_and_told(spec: dict[str, Any]) -> None:
     assert store.keys == {"ack": b"", "out/00000": b"one\ntwo\n", "exit": b"3"}
 
 
-def test_much_output_comes_in_pieces_and_silence_is_a_heartbeat() -> None:
+def test_much_output_comes_in_chunks_and_silence_is_a_heartbeat() -> None:
     store = run(
         {"Command": f"head -c {OUTPUT_BYTES + 1} /dev/zero; sleep 1.2; echo x", "Wait": 100_000_000}
     )
-    pieces = [store.keys[key] for key in sorted(store.keys) if key.startswith("out/")]
-    assert len(pieces[0]) == OUTPUT_BYTES
-    assert pieces[1] == b"\0"
-    assert b"" in pieces
-    assert pieces[-1] == b"x\n"
+    chunks = [store.keys[key] for key in sorted(store.keys) if key.startswith("out/")]
+    assert len(chunks[0]) == OUTPUT_BYTES
+    assert chunks[1] == b"\0"
+    assert b"" in chunks
+    assert chunks[-1] == b"x\n"
     assert store.keys["exit"] == b"0"
 
 

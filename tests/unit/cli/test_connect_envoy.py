@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from typing_extensions import override
 
-from proconsul.cli import startup_retry as patience
+from proconsul.cli import startup_retry
 from proconsul.cli.envoy import command as connect_envoy
 from proconsul.cli.envoy.bootstrap import envoy_argv, find_envoy
 from proconsul.cli.envoy.gateway_addresses import AddressFlag, parse_address
@@ -208,7 +208,7 @@ def test_agent_that_refuses(agent: Agent, capsys: pytest.CaptureFixture[str]) ->
 def test_what_is_not_there_yet_at_the_start_is_waited_for_and_named(
     agent: Agent, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(patience, "PAUSE_S", 0.0)
+    monkeypatch.setattr(startup_retry, "PAUSE_S", 0.0)
     agent.early = [
         (500, "No known Consul servers"),
         (500, "No cluster leader"),
@@ -228,7 +228,7 @@ def test_what_is_not_there_yet_at_the_start_is_waited_for_and_named(
 def test_a_new_secondary_that_cannot_look_up_the_token_yet_is_waited_for(
     agent: Agent, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(patience, "PAUSE_S", 0.0)
+    monkeypatch.setattr(startup_retry, "PAUSE_S", 0.0)
     agent.early = [(403, "Permission denied: Missing service:write on mesh-gateway")]
     argv = ["-http-addr", agent.address, "-gateway=mesh", "-register", "-bootstrap"]
     assert run(argv) == 0
@@ -238,7 +238,7 @@ def test_a_new_secondary_that_cannot_look_up_the_token_yet_is_waited_for(
 def test_a_proxy_may_be_registered_after_the_start(
     agent: Agent, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(patience, "PAUSE_S", 0.0)
+    monkeypatch.setattr(startup_retry, "PAUSE_S", 0.0)
     agent.early = [(404, "unknown service ID: gw-1")] * 2
     assert run(["-http-addr", agent.address, "-proxy-id=gw-1", "-bootstrap"]) == 0
     assert "==> Waiting for gw-1 to be registered with this agent" in capsys.readouterr().err

@@ -125,7 +125,7 @@ def test_secrets_stay_out_of_repr() -> None:
     assert "s3cret" not in repr(config)
 
 
-def test_all_invalid_keys_are_named_at_once() -> None:
+def test_all_invalid_keys_are_named_together() -> None:
     with pytest.raises(SettingError) as caught:
         hcl(
             'a = 1 acl { tokens { mastr = "x" } } service { name = "s" check { tll = "1s" } } b = 2'

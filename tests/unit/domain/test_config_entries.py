@@ -1,4 +1,4 @@
-"""Config entries: decoding, rules, forms, messages, rights."""
+"""Config entries: decoding, rules, forms, messages, permissions."""
 
 from __future__ import annotations
 
@@ -179,7 +179,7 @@ def test_related_services() -> None:
 
 
 class Limited(AllowAll):
-    """A token with a few rights."""
+    """A token with a few permissions."""
 
     def __init__(self, reads: str = "", writes: str = "", *, operator: bool = False) -> None:
         super().__init__()
@@ -198,7 +198,7 @@ class Limited(AllowAll):
         return self._is_operator
 
 
-def test_rights() -> None:
+def test_permissions() -> None:
     router, service = made(ROUTER), made(SERVICE)
     assert not router.can_write(Limited("web", "web")), "it must read where the routes lead"
     assert router.can_write(Limited("web api", "web"))

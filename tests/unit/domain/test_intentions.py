@@ -114,7 +114,7 @@ class Limited(AllowAll):
         return service in self._names
 
 
-def test_rights() -> None:
+def test_permissions() -> None:
     assert can_read(ixn("a", "b"), Limited("a"))
     assert can_read(ixn("a", "b"), Limited("b"))
     assert not can_read(ixn("a", "b"), Limited("c"))

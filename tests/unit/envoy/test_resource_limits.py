@@ -99,9 +99,9 @@ def test_many_subsets_behind_a_gateway_have_one_chain_each() -> None:
 
 
 def test_a_gateway_leaves_out_its_largest_service_and_keeps_the_others() -> None:
-    pieces = {"api": [b"a"], "huge": [bytes(RESOURCE_BYTES_MAX)], "web": [b"w"]}
+    chunks = {"api": [b"a"], "huge": [bytes(RESOURCE_BYTES_MAX)], "web": [b"w"]}
     assembly = Assembly()
-    assert assembly.fit(pieces) == [b"a", b"w"]
+    assert assembly.fit(chunks) == [b"a", b"w"]
     assert assembly.finish().problems[0].startswith("huge is left out")
 
 

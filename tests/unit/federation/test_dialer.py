@@ -152,7 +152,7 @@ def test_without_gateways_the_hop_says_why() -> None:
     run_in_memory(main)
 
 
-def test_a_refusal_moves_on_at_once_and_is_remembered() -> None:
+def test_a_refusal_moves_on_immediately_and_is_remembered() -> None:
     async def main() -> None:
         stream = memory_pair()[0]
         net = Net(g1=fails(DialStage.DIAL), g2=works(stream))
@@ -221,7 +221,7 @@ def test_the_slow_one_may_still_win() -> None:
     run_in_memory(main)
 
 
-def test_when_two_win_at_once_one_is_closed() -> None:
+def test_when_two_win_concurrently_one_is_closed() -> None:
     async def main() -> None:
         streams = [memory_pair()[0], memory_pair()[0]]
         together = asyncio.Event()

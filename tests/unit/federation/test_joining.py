@@ -283,7 +283,7 @@ def addresses_of(locator: GatewayLocator) -> list[Address]:
     return [gateway.address for gateway in locator.known("dc1")]
 
 
-def test_gateways_replaced_at_once_are_found_whenever_the_normal_state_is_left() -> None:
+def test_gateways_replaced_together_are_found_whenever_the_normal_state_is_left() -> None:
     resolver = FakeResolver({})
 
     async def test(it: object, locator: GatewayLocator, flags: dict[str, bool]) -> None:
@@ -306,7 +306,7 @@ def test_gateways_replaced_at_once_are_found_whenever_the_normal_state_is_left()
     refresh(resolver, test)
 
 
-def test_reloaded_entries_are_used_at_once() -> None:
+def test_reloaded_entries_are_used_immediately() -> None:
     resolver = FakeResolver({"gw.example": [("192.0.2.1", 1)], "other.example": [("192.0.2.2", 2)]})
 
     async def test(

@@ -329,7 +329,7 @@ def test_a_secondary_publishes_in_the_primary_until_it_comes_back() -> None:
     publish(server, test)
 
 
-def test_a_failed_publication_is_repeated_at_once_when_the_primary_appears(
+def test_a_failed_publication_is_repeated_immediately_when_the_primary_appears(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(rate, "RETRY_S_MIN", 60.0)

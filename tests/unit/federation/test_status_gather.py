@@ -536,7 +536,7 @@ def test_permissions_of_a_secondary_in_the_primary(
                 assert reason in row["Reason"]
                 assert remedy in row["Remedy"]
             looker.primary_datacenter = "dc1"
-            assert (await w.row())["Reachable"] is True, "a primary needs no rights"
+            assert (await w.row())["Reachable"] is True, "a primary needs no permissions"
 
     run(main)
 

@@ -339,7 +339,7 @@ def test_a_retired_datacenter_gets_new_connections_and_loses_no_packet() -> None
     with_transport(test)
 
 
-def test_buffered_packets_are_handled_one_in_each_turn_of_the_loop() -> None:
+def test_buffered_packets_are_handled_one_in_each_loop_iteration() -> None:
     async def test(it: Fixture) -> None:
         near, far = memory_pair()
         near.write_nowait((struct.pack(">I", 1) + b"x") * 100)

@@ -59,7 +59,7 @@ class FakeServer:
     outcomes: list[bytes | Exception] = field(default_factory=list)
     sent: list[tuple[Destination, str, bytes]] = field(default_factory=list)
     deadlines: list[float] = field(default_factory=list)
-    rights: dict[str, Authorizer] = field(default_factory=dict)
+    permissions: dict[str, Authorizer] = field(default_factory=dict)
     """By token, where that is not the same for all."""
     failed: list[Destination] = field(default_factory=list)
     on_send: Callable[[], None] = lambda: None
@@ -112,9 +112,9 @@ class FakeServer:
         return outcome
 
     def resolve_token(self, token: str) -> Authorizer | None:
-        if not self.rights:
+        if not self.permissions:
             return EVERYTHING
-        return self.rights.get(token)
+        return self.permissions.get(token)
 
     def is_local_token(self, _token: str) -> bool:
         return False

@@ -43,7 +43,7 @@ def test_invented_tokens_share_the_time_of_callers_without_a_token() -> None:
 
     clients: list[object] = []
     table = EndpointTable([Endpoint(methods.KVS_GET, Cost.POINT, get, needs_token=False)])
-    server = FakeServer(is_leader=True, rights={"real": EVERYTHING})
+    server = FakeServer(is_leader=True, permissions={"real": EVERYTHING})
     config = ForwardConfig("dc1", "dc1", acls=True)
     forwarder = Forwarder(config, server, table, Metrics(), random.Random(0))
     for token in ("real", "invented"):
@@ -69,7 +69,9 @@ def _waiting_forwarder(
     return Forwarder(config, FakeServer(is_leader=True), table, Metrics(), random.Random(0))
 
 
-async def _crowd(forwarder: Forwarder, body: bytes, count: int) -> list[asyncio.Task[list[bytes]]]:
+async def _start_calls(
+    forwarder: Forwarder, body: bytes, count: int
+) -> list[asyncio.Task[list[bytes]]]:
     """Sends `count` calls, each after the one before has been decoded."""
     calls = []
     for _ in range(count):
@@ -87,11 +89,13 @@ def test_what_requests_expand_to_is_limited_over_all_streams(
         waits_ns, release, body = list[int](), asyncio.Event(), _large_query(8000)
         assert len(body) < 40_000
         forwarder = _waiting_forwarder(waits_ns, release)
-        calls = await _crowd(forwarder, body, 6)
+        calls = await _start_calls(forwarder, body, 6)
         release.set()
         results = await asyncio.gather(*calls, return_exceptions=True)
         assert [isinstance(result, BusyError) for result in results] == [False] * 4 + [True] * 2
-        assert await forwarder.dispatch("Health.ServiceNodes", body, PEER), "there is room again"
+        assert await forwarder.dispatch("Health.ServiceNodes", body, PEER), (
+            "there is capacity again"
+        )
 
     virtual_time.run(test())
 
@@ -105,11 +109,11 @@ def test_large_blocking_queries_wait_briefly_once_they_hold_too_much(
     async def test() -> list[int]:
         waits_ns, release = list[int](), asyncio.Event()
         forwarder = _waiting_forwarder(waits_ns, release)
-        calls = await _crowd(forwarder, _large_query(items), 2)
-        calls += await _crowd(forwarder, _large_query(10), 1)
+        calls = await _start_calls(forwarder, _large_query(items), 2)
+        calls += await _start_calls(forwarder, _large_query(10), 1)
         release.set()
         await asyncio.gather(*calls)
-        await asyncio.gather(*await _crowd(forwarder, _large_query(items), 1))
+        await asyncio.gather(*await _start_calls(forwarder, _large_query(items), 1))
         return waits_ns
 
     first, second, small, later = virtual_time.run(test())
@@ -149,11 +153,11 @@ def test_the_response_to_a_write_is_decoded_however_busy_the_agent_is(
     "ops", [["x" * 1000] * 2000, ["x" * 70_000], [0] * 17_000], ids=["2 MB", "70 kB", "values"]
 )
 def test_a_large_call_is_decoded_only_for_a_token_that_may_write(ops: list[object]) -> None:
-    async def rights(token: str) -> Authorizer:
+    async def permissions(token: str) -> Authorizer:
         return Authorizer(NO_RULES, default_allow=token == "writer")
 
     server = FakeServer(is_leader=True)
-    server.resolve_token_later = rights  # type: ignore[method-assign]
+    server.resolve_token_later = permissions  # type: ignore[method-assign]
     table = EndpointTable([Endpoint(methods.TXN_APPLY, Cost.WRITE, _never)])
     config = ForwardConfig("dc1", "dc1", acls=True)
     forwarder = Forwarder(config, server, table, Metrics(), random.Random(0))

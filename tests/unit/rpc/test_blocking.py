@@ -52,7 +52,7 @@ def test_waits_are_bounded_and_jittered() -> None:
         assert least <= min(waits) < max(waits) <= most
 
 
-def test_answers_at_once_without_an_index_or_with_an_old_one() -> None:
+def test_answers_immediately_without_an_index_or_with_an_old_one() -> None:
     async def run() -> None:
         table = _Table(5)
         assert await block(table.query, 0, 60.0) == (5, "value 5")

@@ -564,16 +564,16 @@ def test_an_endpoint_is_defined_once() -> None:
 
 
 def test_permissions_that_changed_while_a_query_waited_count() -> None:
-    server = FakeServer(is_leader=True, rights={"t": Authorizer(NO_RULES, default_allow=True)})
+    server = FakeServer(is_leader=True, permissions={"t": Authorizer(NO_RULES, default_allow=True)})
     asked: list[tuple[int, bool]] = []
 
     async def get(request: Any, call: Call) -> Any:
         asked.append((request.min_query_index, call.authorizer.key_read("k")))
         if request.min_query_index == 1:
-            server.rights["t"] = Authorizer(NO_RULES, default_allow=False)
+            server.permissions["t"] = Authorizer(NO_RULES, default_allow=False)
         if request.min_query_index == 2:
-            del server.rights["t"]
-            server.rights["other"] = EVERYTHING
+            del server.permissions["t"]
+            server.permissions["other"] = EVERYTHING
         return ANSWER
 
     table = EndpointTable([Endpoint(methods.KVS_GET, Cost.POINT, get)])
@@ -589,7 +589,7 @@ def test_permissions_that_changed_while_a_query_waited_count() -> None:
 
 
 def test_what_else_is_wrong_may_come_before_that_there_is_no_such_token() -> None:
-    server = FakeServer(is_leader=True, rights={"other": EVERYTHING})
+    server = FakeServer(is_leader=True, permissions={"other": EVERYTHING})
 
     async def get(request: Any, call: Call) -> Any:
         assert request.min_query_index == 0
@@ -642,7 +642,9 @@ def test_calls_of_other_agents_count_against_the_request_limits(
         virtual_time.run(forwarder.dispatch("KVS.Apply", encode(LOCAL_WRITE), PEER))
 
 
-def test_equal_reads_are_not_refused_because_their_sender_has_no_room_for_the_response() -> None:
+def test_equal_reads_are_not_refused_because_their_sender_has_no_capacity_for_the_response() -> (
+    None
+):
     async def test() -> list[bool]:
         outcomes: list[bytes | Exception] = [encode(ANSWER), BusyError("busy"), encode(ANSWER)]
         server = FakeServer(known={"dc2": [server_at("s1", "dc2")]}, outcomes=outcomes)

@@ -71,7 +71,7 @@ def test_native_tls_goes_by_alpn(authority: TestAuthority, purpose: Purpose, tag
 
 
 @pytest.mark.parametrize("wrapped", [False, True])
-def test_many_handshakes_at_once_do_not_hold_the_loop(
+def test_many_handshakes_concurrently_do_not_hold_the_loop(
     authority: TestAuthority, wrapped: bool
 ) -> None:
     """Raft and gossip live on it."""
@@ -97,13 +97,13 @@ def test_many_handshakes_at_once_do_not_hold_the_loop(
                 client.abort()
             watching.cancel()
 
-    def longest_turn() -> float:
+    def longest_iteration() -> float:
         turns_s: list[float] = []
         run(partial(test, turns_s))
         return max(turns_s)
 
     tls = contexts(authority.server("s1", "dc1"))
-    assert_brief(longest_turn, 0.04)
+    assert_brief(longest_iteration, 0.04)
 
 
 @pytest.mark.parametrize(("purpose", "tag"), TAGS[:2])

@@ -39,7 +39,7 @@ class Limited:
         return virtual_time.run(run())
 
 
-def test_reads_and_writes_are_counted_apart_with_ten_seconds_worth_at_once() -> None:
+def test_reads_and_writes_are_counted_apart_with_ten_seconds_worth_together() -> None:
     server = Limited(Rates("enforcing", read=10, write=5))
     assert server.admitted(methods.KVS_GET) == 100
     assert server.admitted(methods.KVS_APPLY) == 50

@@ -213,7 +213,7 @@ def test_a_header_that_is_none_gets_a_response(sent: bytes) -> None:
     asyncio.run(run())
 
 
-def test_the_header_may_come_in_pieces_and_with_the_body() -> None:
+def test_the_header_may_come_in_chunks_and_with_the_body() -> None:
     async def run() -> None:
         one, two = memory_pair()
         serving = asyncio.get_running_loop().create_task(serve(two, _Caller()))

@@ -220,7 +220,7 @@ def test_go_away_stops_new_streams_and_keeps_old_ones() -> None:
     assert move(client, server) == [StreamData(stream, b"still works")]
 
 
-def test_many_frames_at_once_are_handled_in_portions() -> None:
+def test_many_frames_together_are_handled_in_batches() -> None:
     server = SessionCore(YamuxConfig(), client=False, now=0.0)
     pings = [wire.encode_header(wire.PING, wire.SYN, 0, value) for value in range(2500)]
     answers = []
@@ -233,7 +233,7 @@ def test_many_frames_at_once_are_handled_in_portions() -> None:
     assert answers == [500] * 5
 
 
-def test_portions_are_smaller_with_many_streams_since_their_ids_may_collide() -> None:
+def test_batches_are_smaller_with_many_streams_since_their_ids_may_collide() -> None:
     server = SessionCore(YamuxConfig(), client=False, now=0.0)
     for stream in range(1, 4 * session.STREAMS_PER_FRAME * 2, 2):
         server.receive(wire.encode_header(wire.WINDOW_UPDATE, wire.SYN, stream, 0), 0.0)

@@ -77,7 +77,7 @@ async def _writing(server: Server, stop: asyncio.Event) -> float:
             await server.call(methods.KVS_APPLY, _put(f"w{number}"))
         except errors.OutcomeUnknownError:
             unknown += 1
-            assert unknown <= 1, "more than what was under way when the connection ended"
+            assert unknown <= 1, "more than what was in flight when the connection ended"
         longest = max(longest, clock() - started)
     return longest
 

@@ -38,7 +38,7 @@ def _server(name: str, **changes: str) -> Member:
 
 
 class _State:
-    """Commands applied at once."""
+    """Commands applied synchronously."""
 
     def __init__(self) -> None:
         self.fsm, self.index = RaftFsm(), 0

@@ -31,20 +31,20 @@ from proconsul.wire import msgpack
 KEYS = 100_000
 
 
-def _pieces() -> Iterator[bytes]:
-    piece = bytearray(msgpack.pack({"LastIndex": KEYS}))
+def _chunks() -> Iterator[bytes]:
+    chunk = bytearray(msgpack.pack({"LastIndex": KEYS}))
     for number in range(KEYS):
-        piece.append(MessageType.KVS)
-        piece += encode(DirEntry.of(f"k{number:06}", b"x" * 100, modify_index=number + 1))
-        if len(piece) > 256 << 10:
-            yield bytes(piece)
-            piece.clear()
-    yield bytes(piece)
+        chunk.append(MessageType.KVS)
+        chunk += encode(DirEntry.of(f"k{number:06}", b"x" * 100, modify_index=number + 1))
+        if len(chunk) > 256 << 10:
+            yield bytes(chunk)
+            chunk.clear()
+    yield bytes(chunk)
 
 
 def test_a_list_of_very_many_keys_shows_the_state_of_its_first_step() -> None:
     fsm = Fsm()
-    fsm.restore(_pieces())
+    fsm.restore(_chunks())
     names, beginnings = fsm.store.kv.keys("k"), fsm.store.kv.keys("k", "0")
     next(names)
     for op, key in (("delete", "k090000"), ("set", "k090000-new")):
@@ -56,7 +56,7 @@ def test_a_list_of_very_many_keys_shows_the_state_of_its_first_step() -> None:
 
 def test_a_list_for_a_token_with_hundreds_of_rules_takes_many_steps_and_shows_one_state() -> None:
     fsm = Fsm()
-    fsm.restore(_pieces())
+    fsm.restore(_chunks())
     scopes = [Scope(f"k{number:04}", is_prefix=True) for number in range(0, 1000, 2)]
     expected = [f"k{number:06}" for number in range(KEYS) if number // 100 % 2 == 0]
     names = fsm.store.kv.keys("k", scopes=scopes)
@@ -162,7 +162,7 @@ def test_config_entries_that_have_nothing_to_do_with_a_change_are_not_looked_at(
 def test_the_error_of_a_damaged_snapshot_keeps_none_of_its_rows() -> None:
     blocks = sys.getallocatedblocks()
     with pytest.raises(FsmError, match="Unrecognized") as raised:
-        Fsm().restore([*_pieces(), b"\x7f\x80"])
+        Fsm().restore([*_chunks(), b"\x7f\x80"])
     assert raised.tb is not None
     assert sys.getallocatedblocks() - blocks < KEYS // 2
 

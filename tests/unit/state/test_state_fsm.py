@@ -159,11 +159,11 @@ def test_a_new_term_forgets_unfinished_chunks() -> None:
 def test_a_snapshot_is_of_one_moment() -> None:
     fsm = Fsm()
     fsm.apply(2, _set("a"))
-    pieces = fsm.snapshot()
+    chunks = fsm.snapshot()
     fsm.apply(3, _set("b"))
     fsm.apply(4, encode_command(MessageType.REGISTER, RegisterRequest(node="n")))
     copy = Fsm()
-    copy.restore(pieces)
+    copy.restore(chunks)
     assert run_to_completion(copy.store.kv.keys(""))[:2] == (2, ["a"])
     assert copy.store.last_index() == 2
 
@@ -183,7 +183,7 @@ def test_restore_wakes_everyone_and_a_damaged_one_changes_nothing() -> None:
     assert fsm.store.kv.get("a").index == 2
 
 
-def test_watch_added_late_fires_at_once() -> None:
+def test_watch_added_late_fires_immediately() -> None:
     fsm = Fsm()
     watch = fsm.store.kv.get("a").watch
     fsm.apply(2, _set("a"))

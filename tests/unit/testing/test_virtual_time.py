@@ -8,7 +8,7 @@ import time
 from proconsul.testing import virtual_time
 
 
-def test_an_hour_passes_at_once() -> None:
+def test_an_hour_passes_immediately() -> None:
     async def main() -> float:
         await asyncio.sleep(3600)
         return asyncio.get_running_loop().time()

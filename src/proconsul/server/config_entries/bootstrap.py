@@ -27,17 +27,17 @@ async def bootstrap_config_entries(context: ServerContext) -> None:
     for entry in sorted(entries, key=lambda entry: entry.kind == SERVICE_INTENTIONS):
         if context.store.config_entries.get(entry.kind, entry.name).value is not None:
             continue
-        if not entry.IN_CONSUL_1_8 and not await _can_have(context, entry):
+        if not entry.IN_CONSUL_1_8 and not _can_have(context, entry):
             continue
         request = ConfigEntryRequest(UPSERT_CAS, context.datacenter, replace(entry, modify_index=0))
         if await commit_entry(context, request) is True:
             log.info("bootstrapped config entry: kind=%s name=%s", entry.kind, entry.name)
 
 
-async def _can_have(context: ServerContext, entry: ConfigEntry) -> bool:
-    """Returns False if a later kind cannot be stored. An error here would leave the datacenter without
-    leader.
+def _can_have(context: ServerContext, entry: ConfigEntry) -> bool:
+    """Returns False if a later kind cannot be stored.
 
+    It only logs errors, because raising one would leave the datacenter without a leader.
     Permissions for a service without HTTP are stored nevertheless, since they then deny.
     """
     try:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from services_support import all_rights, check_spec, tokens
+from services_support import all_permissions, check_spec, tokens
 
 from proconsul.agent.checks import aliases as alias_checks
 from proconsul.agent.checks.aliases import AliasChecks, evaluate
@@ -247,7 +247,7 @@ def follow(
     async def main() -> None:
         aliases = AliasChecks(
             "dc1", state, catalog or Catalog(), tokens(default="user"),
-            lambda *result: results.append(result), all_rights,
+            lambda *result: results.append(result), all_permissions,
         )  # fmt: skip
         async with TaskScope("test") as scope:
             _ = scope.spawn("alias", aliases.follow(spec))
@@ -256,7 +256,7 @@ def follow(
     asyncio.run(main())
 
 
-def test_aliases_of_this_node_follow_at_once() -> None:
+def test_aliases_of_this_node_follow_immediately() -> None:
     async def act(state: LocalState, shown: Callable[[str], Awaitable[None]]) -> None:
         await shown("Service web could not be found on node ")
         state.add_service(c.NodeService(id="web", service="web"))

@@ -19,7 +19,7 @@ from proconsul.domain.definitions import CheckDefinition, DefinitionError, Servi
 
 @pytest.fixture
 def four_rows_of_a_name(monkeypatch: pytest.MonkeyPatch) -> None:
-    """There is room for four small rows of one name, and for six in all."""
+    """There is capacity for four small rows of one name, and for six in all."""
     monkeypatch.setattr(capacity, "NAME_BYTES_MAX", int(4.5 * capacity.ROW_BYTES))
     monkeypatch.setattr(capacity, "BYTES_MAX", int(6.5 * capacity.ROW_BYTES))
 
@@ -30,7 +30,7 @@ def _web(number: int) -> ServiceDefinition:
 
 
 @pytest.mark.usefixtures("four_rows_of_a_name")
-def test_one_name_leaves_room_for_others_until_the_agent_is_full(tmp_path: Path) -> None:
+def test_one_name_leaves_capacity_for_others_until_the_agent_is_full(tmp_path: Path) -> None:
     async def test(registrations: Registrations, state: LocalState) -> None:
         await registrations.register_services([_web(1), _web(2)])
         with pytest.raises(DefinitionError, match=r'checks of "web" would take .* deregister some'):
@@ -64,7 +64,7 @@ def test_large_texts_count_with_their_size() -> None:
 
 
 @pytest.mark.usefixtures("four_rows_of_a_name")
-def test_room_is_free_again_when_the_catalog_has_dropped_a_service() -> None:
+def test_capacity_is_free_again_when_the_catalog_has_dropped_a_service() -> None:
     async def test(registrations: Registrations, state: LocalState) -> None:
         await registrations.register_services([_web(1), _web(2)])
         registrations.remove_service("web1")

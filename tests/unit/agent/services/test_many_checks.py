@@ -38,7 +38,7 @@ LARGE_TAGS = ["x" * 60_000]
 Test = Callable[[Registrations, LocalState], Awaitable[None]]
 
 
-async def _rights(token: str) -> Authorizer:
+async def _permissions(token: str) -> Authorizer:
     return NOBODY if token == "narrow" else EVERYTHING
 
 
@@ -50,7 +50,8 @@ def _run(test: Test, data_dir: Path | None = None) -> None:
         async with TaskScope("test") as scope:
             await test(
                 Registrations(
-                    settings, state, FakeCatalog(), tokens(), scope, random.Random(0), FakeClock(), _rights
+                    settings, state, FakeCatalog(), tokens(), scope, random.Random(0), FakeClock(),
+                    _permissions,
                 ),
                 state,
             )  # fmt: skip
@@ -230,7 +231,7 @@ def test_the_event_loop_touches_no_file_of_a_registration(
     assert threading.main_thread() not in threads
 
 
-def test_a_check_id_that_the_catalog_would_refuse_is_refused_at_once() -> None:
+def test_a_check_id_that_the_catalog_would_refuse_is_refused_immediately() -> None:
     async def test(registrations: Registrations, state: LocalState) -> None:
         refused = pytest.raises(DefinitionError, match="CheckID: 32769 characters are too many")
         with refused:

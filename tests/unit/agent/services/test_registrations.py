@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from services_support import NODE, FakeCatalog, FakeClock, all_rights, tokens
+from services_support import NODE, FakeCatalog, FakeClock, all_permissions, tokens
 
 from proconsul.agent.config import AgentSettings
 from proconsul.agent.local_state import LocalState
@@ -50,7 +50,7 @@ class _Agent:
             self.scope,
             random.Random(0),
             self.clock,
-            all_rights,
+            all_permissions,
         )
         self.runner = self.registrations.runner
         self.configured = ConfiguredDefinitions(self.registrations, self.state)
@@ -287,14 +287,14 @@ def test_what_a_full_disk_does_not_keep_is_not_registered(
     changed = msgspec.structs.replace(SHOP.service, port=81)
 
     async def act(agent: _Agent) -> None:
-        reg, room = agent.registrations, 2
+        reg, capacity = agent.registrations, 2
         await reg.register_services([SHOP])
         before = agent.state.services(), agent.state.checks(), _contents(tmp_path)
 
         def fsync(_handle: int) -> None:
-            nonlocal room
-            room -= 1
-            if room < 0:
+            nonlocal capacity
+            capacity -= 1
+            if capacity < 0:
                 raise OSError(errno.ENOSPC, "No space left on device")
 
         monkeypatch.setattr(os, "fsync", fsync)

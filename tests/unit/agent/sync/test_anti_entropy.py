@@ -405,15 +405,15 @@ def test_hung_servers_hold_up_one_registration_for_a_bounded_time(
 def test_many_changes_are_sent_together_but_no_more_than_the_bound() -> None:
     async def run() -> None:
         agent = _Agent()
-        under_way, most = 0, 0
+        in_flight, most = 0, 0
         answer = agent.catalog.call
 
         async def call(method: Method, request: object) -> object:
-            nonlocal under_way, most
-            under_way += 1
-            most = max(most, under_way)
+            nonlocal in_flight, most
+            in_flight += 1
+            most = max(most, in_flight)
             await asyncio.sleep(0)
-            under_way -= 1
+            in_flight -= 1
             return await answer(method, request)
 
         agent.catalog.call = call  # type: ignore[method-assign]

@@ -133,8 +133,8 @@ def test_an_error_about_a_config_entry_is_shorter_than_the_entry(item: dict[str,
         st.sampled_from([b"%5c", b"%25", b"%fF", b"%C3%a9", b"\\", b"n", b"x41", b"\xff", b"\n"])
     )
 )
-def test_escapes_are_decoded_as_urllib_does(pieces: list[bytes]) -> None:
-    raw = b"".join(pieces)
+def test_escapes_are_decoded_as_urllib_does(chunks: list[bytes]) -> None:
+    raw = b"".join(chunks)
     assert unescape(raw) == urllib.parse.unquote_to_bytes(raw).decode("utf-8", "surrogateescape")
 
 

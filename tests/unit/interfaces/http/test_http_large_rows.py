@@ -71,8 +71,8 @@ def test_a_service_with_many_tags_is_listed() -> None:
         return Listing(1, [], [ServiceRow("web", "", False, tags, {"dc1": (1, 0, 0)})])
 
     agent: Any = FakeAgent()
-    agent.service_lists, rights = SimpleNamespace(get=listing), AllowAll()
-    agent.authorizer = lambda _: asyncio.sleep(0, rights)
+    agent.service_lists, permissions = SimpleNamespace(get=listing), AllowAll()
+    agent.authorizer = lambda _: asyncio.sleep(0, permissions)
     shown = read(agent, "/v1/internal/federation/services")
     row = {"Name": "web", "Kind": "", "InMesh": False, "Tags": [*tags]}
     assert shown["Services"] == [row | {"Instances": {"dc1": [1, 0, 0]}}]

@@ -153,11 +153,11 @@ def test_many_handshakes_concurrently_do_not_hold_the_loop(tmp_path: Path) -> No
                 began = time.thread_time()
         longest.append(longest_s)
 
-    def longest_turn() -> float:
+    def longest_iteration() -> float:
         serve(tmp_path, test)
         return longest.pop()
 
-    assert_brief(longest_turn, 0.05)
+    assert_brief(longest_iteration, 0.05)
 
 
 def test_a_client_has_only_so_many_unfinished_handshakes(tmp_path: Path) -> None:

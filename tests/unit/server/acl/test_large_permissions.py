@@ -29,7 +29,7 @@ LINKS = [t.ACLLink(str(uuid.UUID(int=1000 + number))) for number in range(1000)]
 
 
 class World:
-    """A server's state and the resolver on it. Each turn of the loop has time for one step."""
+    """A server's state and the resolver on it. Each loop iteration has time for one step."""
 
     def __init__(self) -> None:
         self.fsm, self._indexes = Fsm(), itertools.count(10)

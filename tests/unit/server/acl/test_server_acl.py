@@ -62,7 +62,7 @@ class World:
         self.apply(MessageType.ACL_TOKEN_SET, r.ACLTokenBatchSetRequest([token]))
 
 
-def test_what_is_here_is_known_at_once_and_follows_every_change() -> None:
+def test_what_is_here_is_known_immediately_and_follows_every_change() -> None:
     world = World()
     world.policy('key_prefix "" { policy = "read" }')
     world.token("s", policies=[ACLLink(P1)])

@@ -97,7 +97,7 @@ def _call(allowed: str) -> Call:
 
 
 @pytest.mark.parametrize(
-    ("csr", "rights", "expected"),
+    ("csr", "permissions", "expected"),
     [
         ("service", "service:web", SIGNED),
         ("service", "service:db", "Permission denied"),
@@ -107,17 +107,19 @@ def _call(allowed: str) -> Call:
         ("agent", "service:web", "Permission denied"),
     ],
 )
-def test_a_leaf_needs_permission_to_be_what_it_says(csr: str, rights: str, expected: Any) -> None:
+def test_a_leaf_needs_permission_to_be_what_it_says(
+    csr: str, permissions: str, expected: Any
+) -> None:
     endpoints = connect_ca(server(), Authority())
-    assert _outcome(endpoints.sign(ca.CASignRequest(csr=csr), _call(rights))) == expected
+    assert _outcome(endpoints.sign(ca.CASignRequest(csr=csr), _call(permissions))) == expected
 
 
 def test_settings_and_intermediates_are_operators() -> None:
     authority = Authority()
     endpoints = connect_ca(server(), authority)
     change = ca.CARequest(config=ca.CAConfiguration(provider="consul"))
-    for rights, expected in (("service:web", "Permission denied"), ("operator", None)):
-        assert _outcome(endpoints.set_configuration(change, _call(rights))) == expected
+    for permissions, expected in (("service:web", "Permission denied"), ("operator", None)):
+        assert _outcome(endpoints.set_configuration(change, _call(permissions))) == expected
     assert authority.given == change.config
     got = _outcome(endpoints.get_configuration(DCSpecificRequest(), _call("operator")))
     assert got == authority.config

@@ -349,7 +349,7 @@ def test_limits_of_signing() -> None:
     virtual_time.run(test())
 
 
-def test_a_client_that_asks_for_many_signatures_leaves_room_for_others() -> None:
+def test_a_client_that_asks_for_many_signatures_leaves_capacity_for_others() -> None:
     async def test() -> None:
         limits, config = SigningLimits(), AuthorityConfig(csr_per_second_max=50.0)
 

@@ -57,14 +57,14 @@ def key(verb: str, name: str) -> txn.TxnOp:
     return txn.TxnOp(kv=txn.TxnKVOp(verb, kv.DirEntry(key=name)))
 
 
-def applied(server: ServerInMemory, rights: Authorizer, *ops: txn.TxnOp) -> Any:
+def applied(server: ServerInMemory, permissions: Authorizer, *ops: txn.TxnOp) -> Any:
     handler = server.table[methods.TXN_APPLY].handler
-    return asyncio.run(handler(txn.TxnRequest(ops=list(ops)), Call(rights, None)))  # type: ignore[arg-type]
+    return asyncio.run(handler(txn.TxnRequest(ops=list(ops)), Call(permissions, None)))  # type: ignore[arg-type]
 
 
-def read(server: ServerInMemory, rights: Authorizer, *ops: txn.TxnOp) -> Any:
+def read(server: ServerInMemory, permissions: Authorizer, *ops: txn.TxnOp) -> Any:
     handler = server.table[methods.TXN_READ].handler
-    return asyncio.run(handler(txn.TxnReadRequest(ops=list(ops)), Call(rights, None)))  # type: ignore[arg-type]
+    return asyncio.run(handler(txn.TxnReadRequest(ops=list(ops)), Call(permissions, None)))  # type: ignore[arg-type]
 
 
 def _of_service(name: str) -> o.ServiceSpecificRequest:
@@ -123,11 +123,11 @@ ID = "1" * 8 + "-1111-1111-1111-" + "1" * 12
 def test_a_node_id_is_not_taken_from_a_node_that_the_caller_may_not_write(
     server: ServerInMemory,
 ) -> None:
-    rights = may('node "mine" { policy = "write" }')
+    permissions = may('node "mine" { policy = "write" }')
     taken = node("set", node="mine", address="10.0.0.9", id=ID)
-    assert errors_of(applied(server, rights, taken)) == [(0, DENIED)]
+    assert errors_of(applied(server, permissions, taken)) == [(0, DENIED)]
     with pytest.raises(PermissionDeniedError):
-        server.call(methods.CATALOG_REGISTER, registration(node="mine", id=ID), rights)
+        server.call(methods.CATALOG_REGISTER, registration(node="mine", id=ID), permissions)
     assert server.store.catalog.node("far").value is not None
 
 
@@ -177,9 +177,9 @@ def test_nobody_adds_instances_to_a_service_by_writing_its_name_in_other_letters
 
 
 def test_a_node_in_other_letters_is_the_same_node(server: ServerInMemory) -> None:
-    rights = may('node "FAR" { policy = "write" }')
+    permissions = may('node "FAR" { policy = "write" }')
     with pytest.raises(PermissionDeniedError):
-        server.call(methods.CATALOG_DEREGISTER, c.DeregisterRequest(node="FAR"), rights)
+        server.call(methods.CATALOG_DEREGISTER, c.DeregisterRequest(node="FAR"), permissions)
 
 
 # --- what exists is not told
@@ -214,8 +214,8 @@ def test_who_sees_the_node_is_told_of_hidden_services_as_of_missing_ones(
 
 
 def test_errors_keep_their_places_beside_reads_that_show_nothing(server: ServerInMemory) -> None:
-    rights = may('key "mine" { policy = "write" }')
-    answer = applied(server, rights, key("get", "secret"), key("get", "mine"))
+    permissions = may('key "mine" { policy = "write" }')
+    answer = applied(server, permissions, key("get", "secret"), key("get", "mine"))
     assert errors_of(answer) == [(1, 'key "mine" doesn\'t exist')]
 
 
@@ -223,11 +223,11 @@ def test_errors_keep_their_places_beside_reads_that_show_nothing(server: ServerI
 def test_a_deregistration_does_not_tell_what_exists(
     server: ServerInMemory, wanted: dict[str, str]
 ) -> None:
-    def answer(rights: str, name: str) -> str:
+    def answer(permissions: str, name: str) -> str:
         fields = {field: text % name for field, text in wanted.items()}
         request = c.DeregisterRequest(node="far", **fields)  # type: ignore[arg-type]
         with pytest.raises((PermissionDeniedError, RequestError)) as caught:
-            server.call(methods.CATALOG_DEREGISTER, request, may(rights))
+            server.call(methods.CATALOG_DEREGISTER, request, may(permissions))
         return str(caught.value).replace(name, "*")
 
     assert answer(SEES_NODES, "db-9") == answer(SEES_NODES, "none") == DENIED
@@ -264,21 +264,21 @@ def test_what_is_hidden_has_the_index_of_what_does_not_exist(
 ) -> None:
     _kv(server, "secret/a")
     _kv(server, "other")
-    for rights in (
+    for permissions in (
         may(""),
         may('key "mine" { policy = "read" } service "mine" { policy = "read" }'),
     ):
-        assert server.call(method, hidden, rights) == server.call(method, missing, rights)
+        assert server.call(method, hidden, permissions) == server.call(method, missing, permissions)
 
 
 def test_a_change_of_hidden_keys_wakes_nobody(server: ServerInMemory) -> None:
-    rights = may('key_prefix "a/open/" { policy = "read" }')
+    permissions = may('key_prefix "a/open/" { policy = "read" }')
     for key in ("a/open/1", "a/secret/1"):
         _kv(server, key)
 
     async def main() -> None:
         endpoint = server.table[methods.KVS_LIST]
-        call = Call(rights, None)
+        call = Call(permissions, None)
         first = await endpoint.handler(kv.KeyRequest(key="a/"), call)
         request = kv.KeyRequest(
             key="a/", min_query_index=first.index, max_query_time_ns=30_000_000_000

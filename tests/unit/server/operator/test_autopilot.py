@@ -232,7 +232,7 @@ def test_a_server_under_a_new_name_is_evaluated_by_that_one() -> None:
     asyncio.run(run())
 
 
-def test_a_failed_nonvoter_goes_at_once() -> None:
+def test_a_failed_nonvoter_goes_immediately() -> None:
     members = [_member("s1"), _member("s2", MemberStatus.FAILED)]
     cluster = _Cluster(members, [_peer(members[0]), _peer(members[1], Suffrage.NONVOTER)])
     asyncio.run(_pilot(cluster).prune(cluster.settings))

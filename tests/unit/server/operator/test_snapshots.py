@@ -150,7 +150,7 @@ def test_a_state_goes_out_and_comes_back() -> None:
     asyncio.run(run())
 
 
-def test_only_a_few_archives_are_held_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_a_few_archives_are_held_concurrently(monkeypatch: pytest.MonkeyPatch) -> None:
     def no_space(*_: Any) -> None:
         raise OSError(28, "No space left on device")
 
