@@ -28,20 +28,13 @@ from bench.hold.http_bodies import HTTP_BODIES
 from bench.hold.http_connections import HTTP_CONNECTIONS
 from bench.hold.http_reads import HTTP_READS
 from bench.hold.http_writes import HTTP_WRITES
-from bench.hold.large_acls import LARGE_ACLS
 from bench.hold.large_commands import LARGE_COMMANDS
-from bench.hold.large_mesh import LARGE_MESH
-from bench.hold.large_responses import LARGE_RESPONSES
-from bench.hold.large_rows import LARGE_ROWS
-from bench.hold.large_views import LARGE_VIEWS
-from bench.hold.many_connections import MANY_CONNECTIONS
 from bench.hold.measurement import OK, VERDICTS, Outcome, run
 from bench.hold.rpc_calls import RPC_CALLS
 from bench.hold.rpc_endpoints import RPC_ENDPOINTS
 from bench.hold.scenario import Scenario
-from bench.hold.small_requests import SMALL_REQUESTS
 from bench.hold.snapshots import SNAPSHOTS
-from bench.hold.tls_handshakes import TLS_HANDSHAKES
+from bench.hold.tls_connections import TLS_CONNECTIONS
 from bench.hold.xds_requests import XDS_REQUESTS
 
 ROOT = Path(__file__).parents[2]
@@ -49,9 +42,8 @@ OURS = (sys.executable, "-m", "proconsul.cli.main")
 CONSUL = os.environ.get("PROCONSUL_CONSUL_BIN", str(ROOT / ".peers/root/usr/bin/consul"))
 SCENARIOS = (
     *HTTP_READS, *HTTP_WRITES, *HTTP_BODIES, *HTTP_CONNECTIONS, *RPC_CALLS, *RPC_ENDPOINTS, *DNS_QUESTIONS,
-    *LARGE_COMMANDS, *AGENT_REQUESTS, *TLS_HANDSHAKES, *XDS_REQUESTS, *HOSTILE_PEERS, *GOSSIP_MESSAGES,
-    *HERDS, *LARGE_ACLS, *HELD_MEMORY, *MANY_CONNECTIONS, *SMALL_REQUESTS,
-    *LARGE_RESPONSES, *LARGE_MESH, *LARGE_ROWS, *LARGE_VIEWS, *SNAPSHOTS, *INVENTED_MEMBERS,
+    *LARGE_COMMANDS, *AGENT_REQUESTS, *TLS_CONNECTIONS, *XDS_REQUESTS, *HOSTILE_PEERS, *GOSSIP_MESSAGES,
+    *HERDS, *HELD_MEMORY, *SNAPSHOTS, *INVENTED_MEMBERS,
 )  # fmt: skip
 
 

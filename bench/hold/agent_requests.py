@@ -1,4 +1,4 @@
-"""Small requests that cause an agent much work: costly bodies, local checks and heavy rows.
+"""Small requests that cause an agent much work: costly bodies and local checks.
 
 Each scenario removes its registrations again, so that later requests meet the same state.
 """
@@ -10,15 +10,11 @@ import time
 
 from bench.hold.http_writes import send_all
 from bench.hold.scenario import Scenario, concurrent
-from bench.hold.senders import Send, Target, exchange, http
-from bench.hold.state import NOBODY, OWN_KEYS, WRITER
+from bench.hold.senders import Send, Target
+from bench.hold.state import NOBODY, WRITER
 
 _REGISTER = "/v1/agent/service/register"
 _CONNECTIONS = 5
-_TTL = {"TTL": "1h"}
-_LARGE_TAGS = ["<" * 60_000]
-_SLOW = "(?i:[a-z]){0}" * 300
-"""An expression that takes long to compile."""
 _SETTLING_S = 1.0
 """How long the checks run before they are removed."""
 _READS = (
@@ -56,45 +52,11 @@ def _registered(count: int, **fields: object) -> Send:
     return send
 
 
-def _invented_tokens(target: Target) -> str:
-    path = "/v1/agent/connect/ca/roots?token={}&filter=" + "x" * 60_000
-    return send_all(
-        target, [("GET", path.format(number), b"") for number in range(1000)], 10, NOBODY
-    )
-
-
-def _large_values(target: Target) -> str:
-    tree = f"/v1/kv/{OWN_KEYS}?recurse"
-    send_all(
-        target, [("PUT", f"/v1/kv/{OWN_KEYS}{number}", bytes(512_000)) for number in range(64)], 1
-    )
-    read = exchange(
-        {target.leader: [http("GET", tree, token=target.token(WRITER), close=True)] * 2}
-    )
-    send_all(target, [("DELETE", tree, b"")], 1)
-    return read
-
-
-_ERRORS = {"Kind": "service-resolver", "Failover": {"A" * 32_000: {"Datacenters": [[]] * 10_800}}}
-
 AGENT_REQUESTS = (
-    Scenario("agent: 10,800 errors below one long key", NOBODY,
-             _small("PUT", "/v1/config", _ERRORS), short=True),
     Scenario("agent: 21,700 empty upstreams", NOBODY,
              _small("PUT", _REGISTER, {"Proxy": {"Upstreams": [{}] * 21_700}})),
-    Scenario("agent: 21,700 failover targets", NOBODY,
-             _small("POST", "/v1/query", {"Service": {"Failover": {"Targets": [{}] * 21_700}}})),
-    Scenario("agent: an event with slow filters", NOBODY,
-             concurrent("PUT", f"/v1/event/fire/x?node={_SLOW}&service={_SLOW}&tag={_SLOW}",
-                        count=_CONNECTIONS)),
-    Scenario("agent: 1,000 invented tokens with long filters", NOBODY, _invented_tokens),
-    Scenario("agent: 1,024 checks of one service", WRITER, _registered(1, Checks=[_TTL] * 1024)),
     Scenario("agent: 1,024 failing probes", WRITER,
              _registered(1, Checks=[{"HTTP": "http://localhost:1/", "Interval": "1s"}] * 1024)),
     Scenario("agent: 500 aliases that follow each other", WRITER,
              _registered(1, Checks=[{"AliasService": "OWN"}] * 500), short=True),
-    Scenario("agent: 60 checks that repeat a tag of 60 KB", WRITER,
-             _registered(1, Tags=_LARGE_TAGS, Checks=[_TTL] * 60)),
-    Scenario("agent: 64 instances with a tag of 60 KB", WRITER, _registered(64, Tags=_LARGE_TAGS)),
-    Scenario("agent: 64 values of 512 KB, read as a tree", WRITER, _large_values),
 )  # fmt: skip

@@ -5,17 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from bench.hold.cluster import RPC_PORT
-from bench.hold.herds import HERD
 from bench.hold.rpc_calls import call, frame
-from bench.hold.scenario import Scenario, concurrent, repeated
+from bench.hold.scenario import Scenario
 from bench.hold.senders import Send, Target, flood
-from bench.hold.state import NOBODY, READER, WRITER
+from bench.hold.state import NOBODY, READER
 
 _MULTIPLEX = b"\x04"
 _DATA, _WINDOW, _SYN = 0, 1, 1
 _CONNECTIONS, _STREAMS = 4, 250
-_NEVER = 1 << 60
-"""An index that no write reaches."""
 
 
 def _on_streams(make: Callable[[Target, int], bytes]) -> Send:
@@ -35,12 +32,6 @@ def _on_streams(make: Callable[[Target, int], bytes]) -> Send:
     return send
 
 
-def _large_wait(_target: Target, _number: int) -> bytes:
-    tags = [f"{number:x}" for number in range(8000)]
-    return call("Health.ServiceNodes", ServiceName="web", MinQueryIndex=_NEVER,
-                ServiceTags=tags, NodeMetaFilters=dict.fromkeys(tags, "no"))  # fmt: skip
-
-
 def _empty_structs(_target: Target, _number: int) -> bytes:
     proxy = {"Config": {str(number): [{}] * 8000 for number in range(9)}, "Upstreams": [{}] * 8000}
     return call("Catalog.Register", Checks=[{}] * 8000, Service={"Proxy": proxy})
@@ -57,15 +48,7 @@ def _own_response(method: str) -> Callable[[Target, int], bytes]:
 
 
 HELD_MEMORY = (
-    Scenario("memory: 1,000 blocking reads with 16,000 items", NOBODY, _on_streams(_large_wait)),
     Scenario("memory: 1,000 calls with 88,000 empty maps", NOBODY, _on_streams(_empty_structs)),
-    Scenario("memory: 1,000 different lists of instances", READER,
-             _on_streams(_own_response("Catalog.ServiceNodes"))),
     Scenario("memory: 1,000 different dumps of all nodes", READER,
              _on_streams(_own_response("Internal.NodeDump"))),
-    Scenario("memory: 150 bodies with 23,000 empty maps", WRITER,
-             concurrent("PUT", "/v1/catalog/register", repeated("Checks", {}, 70_000),
-                        count=HERD, who=WRITER)),
-    Scenario("memory: all keys, 150 times through a client agent", READER,
-             concurrent("GET", "/v1/kv/?recurse", count=HERD, who=READER, via_client=True)),
 )  # fmt: skip

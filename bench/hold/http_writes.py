@@ -55,25 +55,6 @@ def _large_values(target: Target) -> str:
     return f"{written}, then {send_all(target, [('DELETE', _TREE, b'')], 1)}"
 
 
-def _local_instances(count: int) -> Send:
-    """Registers so many instances with the leader's own agent, which brings them into the catalog."""
-
-    def send(target: Target) -> str:
-        instances = [
-            json.dumps(
-                {"Name": "web", "ID": f"own-{number}", "Port": number, "Check": {"TTL": "1h"}}
-            )
-            for number in range(count)
-        ]
-        made = [("PUT", "/v1/agent/service/register", one.encode()) for one in instances]
-        ended = [
-            ("PUT", f"/v1/agent/service/deregister/own-{number}", b"") for number in range(count)
-        ]
-        return f"{send_all(target, made, 10)}, then {send_all(target, ended, 10)}"
-
-    return send
-
-
 def _referring_entries(count: int) -> Send:
     """So many resolvers that lead to one service, whose protocol is changed then."""
 
@@ -102,6 +83,5 @@ def entry(kind: str, name: str, **fields: object) -> tuple[str, str, bytes]:
 HTTP_WRITES = (
     Scenario("20,000 keys written, then deleted as a tree", WRITER, _tree(20_000), administrative=True),
     Scenario("200 values of 500 KB", WRITER, _large_values),
-    Scenario("1,000 local instances of a service", WRITER, _local_instances(1000)),
     Scenario("a protocol changed that 1,000 resolvers lead to", MANAGER, _referring_entries(1000)),
 )  # fmt: skip

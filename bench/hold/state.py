@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 from bench.hold.cluster import IDLE_S, MASTER, Cluster
 
@@ -81,21 +81,10 @@ def create_session(cluster: Cluster, leader: str) -> str:
 
 
 def remove_leftovers(cluster: Cluster, leader: str) -> None:
-    """Deletes everything that is named "large". A program may accept or refuse such registrations."""
-
-    def attempt(method: str, path: str, body: object = None) -> Any:
-        with suppress(OSError):  # usually there is nothing to delete
-            return cluster.request(method, path, body, host=leader)
-
+    """Deletes the node "large", which scenarios may leave behind."""
     began = time.monotonic()
-    attempt("PUT", "/v1/catalog/deregister", {"Node": "large"})
-    attempt("PUT", "/v1/agent/service/deregister/large")
-    attempt("PUT", "/v1/agent/check/deregister/large")
-    attempt("DELETE", "/v1/config/service-defaults/large")
-    for listing, path in (("/v1/query", "/v1/query"), ("/v1/acl/policies", "/v1/acl/policy")):
-        for row in attempt("GET", listing) or ():
-            if row["Name"] == "large":
-                attempt("DELETE", f"{path}/{row['ID']}")
+    with suppress(OSError):  # a damaged cluster is reported elsewhere
+        cluster.request("PUT", "/v1/catalog/deregister", {"Node": "large"}, host=leader)
     if time.monotonic() - began > IDLE_S:  # the followers may still be deleting
         cluster.wait_until_idle()
 

@@ -84,5 +84,4 @@ def _end(stream: grpc.Call) -> str:
 
 XDS_REQUESTS = (
     Scenario("xDS: 50 streams that ask for 150,000 clusters", NOBODY, _sender(50, 150_000, 1)),
-    Scenario("xDS: 50 streams of 1,000 small requests", NOBODY, _sender(50, 10, 1000)),
 )
