@@ -156,7 +156,8 @@ def _assert_same_effect(follower: ConsulFollower, base: bytes, commands: list[by
 
 def test_every_command_type_that_consul_knows_has_a_sample() -> None:
     assert COMMAND_TYPES.keys() - {sample.command for sample in SAMPLES} == {
-        MessageType.SERVICE_INTENTIONS
+        MessageType.RECORD,  # never proposed beside Consul
+        MessageType.SERVICE_INTENTIONS,
     }
 
 

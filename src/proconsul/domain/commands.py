@@ -29,6 +29,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.operator import AutopilotSetConfigRequest
 from proconsul.domain.prepared_query import PreparedQueryRequest
 from proconsul.domain.session import SessionRequest
+from proconsul.domain.system_metadata import SystemMetadataEntry
 from proconsul.domain.txn import TxnOp, TxnRequest
 from proconsul.domain.validate import free_form_problem
 from proconsul.util.errors import WireError
@@ -63,6 +64,7 @@ COMMAND_TYPES: dict[int, Any] = {
     MessageType.ACL_AUTH_METHOD_DELETE: acl.ACLAuthMethodBatchDeleteRequest,
     MessageType.FEDERATION_STATE: FederationStateRequest,
     MessageType.SERVICE_INTENTIONS: ConfigEntryRequest,
+    MessageType.RECORD: SystemMetadataEntry,
 }
 
 

@@ -48,8 +48,11 @@ class MessageType(IntEnum):
     ACL_AUTH_METHOD_DELETE = 28
     CHUNKING_STATE = 29
     FEDERATION_STATE = 30
+    SYSTEM_METADATA = 31
     SERVICE_INTENTIONS = 120
     """`CONFIG_ENTRY` for this kind, in the log only. Consul does not know the number, and skips it."""
+    RECORD = 121
+    """A compare-and-set of `SYSTEM_METADATA`, in the log only. Consul skips it too."""
 
 
 def encode_command(type_: MessageType, request: Any) -> bytes:

@@ -11,12 +11,15 @@ import random
 import time
 from collections.abc import Callable, Iterable
 from contextlib import AbstractAsyncContextManager, nullcontext
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+
+from msgspec.structs import replace
 
 from proconsul.cluster.rate import Signal
 from proconsul.domain.commands import check_command
 from proconsul.domain.errors import DomainError
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
+from proconsul.domain.system_metadata import Record
 from proconsul.raft.errors import ApplyTimeout
 from proconsul.rpc.blocking import BlockingLimits
 from proconsul.rpc.caller import RpcCaller
@@ -37,6 +40,8 @@ if TYPE_CHECKING:
     from proconsul.state.store import Store
     from proconsul.telemetry.metrics import Metrics
     from proconsul.wire.raft import RaftPeer
+
+T = TypeVar("T")
 
 APPLY_S = 30.0
 COMMAND_BYTES_MAX = 8 << 20
@@ -104,12 +109,15 @@ class ServerContext:
     def has_consul_servers(self) -> bool:
         """Returns True if Raft has a server of real Consul, with or without a vote.
 
-        A server that gossip does not know counts as Consul, unless it already has `service-intentions`.
+        A server that gossip does not know counts as Consul, unless Consul could not read the state.
         """
         peers = self._raft.configuration()[0].servers
         is_ours = {server.id: server.is_proconsul for server in self._servers_for(peers)}
         found = {is_ours.get(peer.id) for peer in peers}
-        return False in found or (None in found and not self.store.config_entries.has_later_kinds())
+        is_only_ours = (
+            self.store.config_entries.has_later_kinds() or self.store.metadata.has_records()
+        )
+        return False in found or (None in found and not is_only_ours)
 
     @staticmethod
     def unix_ns() -> int:
@@ -137,6 +145,29 @@ class ServerContext:
         if not self._readiness.is_whole:
             self._in_flight.doubt()  # a former leader's writes may not be applied here yet
         await self._in_flight.settled(rows_of(type_, request, self.store, authorizing=True))
+
+    async def update_record(
+        self, record: Record[T], change: Callable[[T | None], T | None], record_id: str = ""
+    ) -> T | None:
+        """Replaces a record atomically by `change(record)`, and returns the result. None deletes it.
+
+        Only the leader can do this. `change` runs again if the record was written meanwhile. Raises
+        Raft's errors, those of `change`, and `DomainError` while a server of Consul is in Raft.
+        """
+        if not self._readiness.is_whole:
+            await self._barrier()  # a former leader's writes may not be applied here yet
+        while True:
+            row = self.store.metadata.row(record.key(record_id))
+            result = change(record.decode(row.value) if row.value else None)
+            if (value := record.encode(result)) == row.value:
+                return result
+            if self.has_consul_servers():
+                raise DomainError(
+                    f"{self.datacenter} has a server of Consul, which cannot store the record "
+                    f"{record.name}: replace it with proconsul, or remove it from Raft"
+                )
+            if await self.apply(MessageType.RECORD, replace(row, value=value), may_ignore=True):
+                return result
 
     async def _barrier(self) -> None:
         await self._raft.barrier(self._clock() + APPLY_S)

@@ -35,6 +35,7 @@ from proconsul.state import (
     restore,
     sessions,
     snapshot,
+    system_metadata,
     txn,
 )
 from proconsul.state.catalog import checks, nodes, services
@@ -208,6 +209,7 @@ _REQUESTS: dict[int, Any] = {
         MessageType.REGISTER, MessageType.DEREGISTER, MessageType.KVS, MessageType.SESSION,
         MessageType.TOMBSTONE, MessageType.TXN, MessageType.COORDINATE_BATCH_UPDATE, MessageType.AUTOPILOT,
         MessageType.CONNECT_CA, MessageType.CONNECT_CA_LEAF, MessageType.FEDERATION_STATE,
+        MessageType.RECORD,
     )
 }  # fmt: skip
 """These commands are decoded before they are applied. The handlers of the others
@@ -228,5 +230,6 @@ _COMMANDS: dict[int, Callable[[Transaction, Any], Any]] = {
     MessageType.CONNECT_CA_LEAF: _ca_leaf,
     MessageType.FEDERATION_STATE: _federation_state,
     MessageType.INTENTION: intentions.apply,
+    MessageType.RECORD: system_metadata.compare_and_set,
     **acl.COMMANDS,
 }

@@ -25,7 +25,16 @@ from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType
 from proconsul.domain.operator import AutopilotConfig
 from proconsul.domain.session import Session
-from proconsul.state import config_entries, connect, coordinates, federation, kv, sessions
+from proconsul.domain.system_metadata import SystemMetadataEntry
+from proconsul.state import (
+    config_entries,
+    connect,
+    coordinates,
+    federation,
+    kv,
+    sessions,
+    system_metadata,
+)
 from proconsul.state.acl import BOOTSTRAP
 from proconsul.state.catalog import nodes
 from proconsul.state.chunking import ChunkAssembler
@@ -232,6 +241,7 @@ _ROWS: dict[MessageType, tuple[type, Callable[[Transaction, Any], None]]] = {
     MessageType.CONNECT_CA_PROVIDER_STATE: (CAConsulProviderState, _ca_provider),
     MessageType.CONNECT_CA_CONFIG: (CAConfiguration, connect.restore_config),
     MessageType.FEDERATION_STATE: (FederationStateRequest, _federation),
+    MessageType.SYSTEM_METADATA: (SystemMetadataEntry, system_metadata.restore),
     MessageType.INDEX: (IndexEntry, _index),
     MessageType.ACL: (ACL, _legacy_token),
     MessageType.ACL_BOOTSTRAP: (ACLBootstrap, _legacy_bootstrap),

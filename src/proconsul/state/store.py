@@ -25,6 +25,7 @@ from proconsul.state.intentions import IntentionQueries
 from proconsul.state.kv import KvQueries
 from proconsul.state.prepared_queries import PreparedQueries
 from proconsul.state.sessions import SessionQueries
+from proconsul.state.system_metadata import MetadataQueries
 from proconsul.state.tables import AUTOPILOT, Tables
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
@@ -55,6 +56,7 @@ class Store:
         self.gateways = GatewayQueries(tables, watches, self.catalog, self.config_entries)
         self.acl = AclQueries(tables, watches)
         self.queries = PreparedQueries(tables, watches)
+        self.metadata = MetadataQueries(tables, watches)
 
     def _current(self) -> Tables:
         return self._tables

@@ -30,6 +30,7 @@ from proconsul.domain.acl.types import (
 from proconsul.domain.intention import Intention
 from proconsul.domain.messages import MessageType
 from proconsul.domain.prepared_query import PreparedQuery
+from proconsul.domain.system_metadata import SystemMetadataEntry
 from proconsul.domain.unknown_fields import Unknown, decode_whole, encode_whole
 from proconsul.state.keys import uuid_key
 from proconsul.state.tables import Tables
@@ -38,7 +39,15 @@ from proconsul.util.errors import WireError
 from proconsul.util.gocase import go_lower
 
 Row = TypeVar(
-    "Row", ACLToken, ACLPolicy, ACLRole, ACLBindingRule, ACLAuthMethod, Intention, PreparedQuery
+    "Row",
+    ACLToken,
+    ACLPolicy,
+    ACLRole,
+    ACLBindingRule,
+    ACLAuthMethod,
+    Intention,
+    PreparedQuery,
+    SystemMetadataEntry,
 )
 
 
@@ -161,10 +170,26 @@ QUERIES = Table(
     key=lambda query: uuid_key(query.id),
     name=lambda query: go_lower(query.name),
 )
+METADATA = Table(
+    MessageType.SYSTEM_METADATA,
+    SystemMetadataEntry,
+    "record",
+    "system-metadata",
+    key=lambda entry: entry.key,
+)
 
 TABLES: dict[MessageType, Table[Any]] = {
     table.record: table
-    for table in (TOKENS, POLICIES, ROLES, BINDING_RULES, AUTH_METHODS, INTENTIONS, QUERIES)
+    for table in (
+        TOKENS,
+        POLICIES,
+        ROLES,
+        BINDING_RULES,
+        AUTH_METHODS,
+        INTENTIONS,
+        QUERIES,
+        METADATA,
+    )
 }
 """By the type of their records in snapshots."""
 

@@ -39,10 +39,17 @@ class RaftMembers:
         return asyncio.get_running_loop().time() + CHANGE_S
 
     async def admit(self, meta: ServerMeta, store: Store) -> bool:
-        """Returns False for a server of real Consul while there are entries of later kinds (ADR 14).
+        """Returns False for a server of real Consul while there are records or later kinds (ADR 14).
 
         Once they are deleted, takes a snapshot, since Consul could not read the last one.
         """
+        if not meta.is_proconsul and store.metadata.has_records():
+            log.error(
+                "Server %s runs Consul, which cannot keep this datacenter's invitations, agents' CA or "
+                "changes of the federation. It is not added to Raft. Replace it with proconsul",
+                meta.name,
+            )
+            return False
         if meta.is_proconsul or not store.config_entries.had_later_kinds():
             return True
         index = store.config_entries.get(SERVICE_INTENTIONS, "").index

@@ -1,0 +1,51 @@
+"""Records of proconsul's own subsystems, such as invitations, in Consul's table of system metadata.
+
+The table maps strings to strings (`structs.SystemMetadataEntry`). It is local to a datacenter, and no API
+shows it. Consul has had it since 1.9 and restores keys that it does not know.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Generic, TypeVar
+
+import msgspec
+
+from proconsul.domain.base import GoStruct
+from proconsul.domain.errors import DomainError
+
+T = TypeVar("T")
+
+KEY_PREFIX = "proconsul/"
+
+
+class SystemMetadataEntry(GoStruct, frozen=True, gc=False):
+    """One row. As a command, it applies only at this `modify_index`, and an empty value deletes."""
+
+    key: str = ""
+    value: str = ""
+    create_index: int = 0
+    modify_index: int = 0
+
+
+@dataclass(frozen=True)
+class Record(Generic[T]):
+    """A kind of record, stored as JSON. Several records of one kind differ by their IDs."""
+
+    name: str
+    type: type[T]
+
+    def key(self, record_id: str = "") -> str:
+        """Returns the key of the row."""
+        return f"{KEY_PREFIX}{self.name}:{record_id}"
+
+    def encode(self, value: T | None) -> str:
+        """Returns the value of the row, which is empty for None."""
+        return "" if value is None else msgspec.json.encode(value).decode()
+
+    def decode(self, value: str) -> T:
+        """Returns the record in the value of a row. Raises `DomainError` if it has another shape."""
+        try:
+            return msgspec.json.decode(value, type=self.type)
+        except msgspec.DecodeError as error:
+            raise DomainError(f"the record {self.name} cannot be read: {error}") from error

@@ -1,0 +1,66 @@
+"""The command and the queries for records in the table of system metadata."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar
+
+from proconsul.domain.system_metadata import KEY_PREFIX, Record, SystemMetadataEntry
+from proconsul.state.errors import FsmError
+from proconsul.state.table import METADATA
+from proconsul.state.tables import Tables
+from proconsul.state.transaction import Transaction
+from proconsul.state.watch import QueryResult, Watch, WatchRegistry
+
+T = TypeVar("T")
+
+
+def compare_and_set(tx: Transaction, entry: SystemMetadataEntry) -> bool:
+    """Writes or deletes a row. Returns False if it has changed since `entry.modify_index`."""
+    existing = METADATA.rows(tx.t).get(entry.key)
+    if not entry.key or entry.modify_index != (existing.modify_index if existing else 0):
+        return False
+    if entry.value:
+        METADATA.put(tx, entry)
+    else:
+        METADATA.delete(tx, entry.key)
+    return True
+
+
+def restore(tx: Transaction, entry: SystemMetadataEntry) -> None:
+    """Inserts a row of a snapshot. Raises `FsmError` for Consul's own keys, which we would not obey."""
+    if not entry.key.startswith(KEY_PREFIX):
+        raise FsmError(
+            f"Unrecognized msg type 31: the system metadata {entry.key[:64]!r} is from Consul 1.9 or later"
+        )
+    METADATA.insert(tx, entry)
+
+
+class MetadataQueries:
+    """Reads of records. Each read decodes them. All records share one index and one watch."""
+
+    def __init__(self, tables: Callable[[], Tables], watches: WatchRegistry) -> None:
+        self._tables, self._watches = tables, watches
+
+    def get(self, record: Record[T], record_id: str = "") -> QueryResult[T | None]:
+        """Returns one record, or None."""
+        value = self.row(record.key(record_id)).value
+        return self._result(record.decode(value) if value else None)
+
+    def all(self, record: Record[T]) -> QueryResult[list[T]]:
+        """Returns all records of a kind, ordered by ID."""
+        rows, prefix = METADATA.rows(self._tables()), record.key()
+        keys = sorted(key for key in rows if key.startswith(prefix))
+        return self._result([record.decode(rows[key].value) for key in keys])
+
+    def row(self, key: str) -> SystemMetadataEntry:
+        """Returns a row. A missing one has an empty value and the index 0."""
+        return METADATA.rows(self._tables()).get(key) or SystemMetadataEntry(key)
+
+    def has_records(self) -> bool:
+        """Returns True if snapshots of this state are unreadable for Consul 1.8."""
+        return bool(METADATA.rows(self._tables()))
+
+    def _result(self, value: T) -> QueryResult[T]:
+        index = max(self._tables().max_index(METADATA.index), 1)
+        return QueryResult(index, value, Watch(self._watches, (METADATA.index,)))
