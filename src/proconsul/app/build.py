@@ -146,6 +146,8 @@ def server_config(config: AgentConfig, replication_token: Callable[[], str]) -> 
         connect_enabled=config.connect.enabled,
         ca_config=config.connect.ca_config,
         auto_encrypt=config.auto_encrypt.allow_tls,
+        agent_ca=config.agent_ca.enabled,
+        agent_cert_ttl_s=config.agent_ca.cert_ttl_s,
         mesh_gateway_federation=config.federates_through_gateways,
         federation_prune_s=config.federation_state_prune_interval_s,
         config_entries=config.config_entries,

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 from msgspec import NODEFAULT
 from msgspec.structs import replace
 
-from proconsul.config import auto_encrypt, model, sockaddr, tls
+from proconsul.config import agent_ca, auto_encrypt, model, sockaddr, tls
 from proconsul.config.addresses import AddressBuilder
 from proconsul.config.decode import Tree
 from proconsul.config.defaults import (
@@ -92,7 +92,7 @@ class Builder:
     def build(self) -> model.AgentConfig:
         """Builds the configuration. Raises SettingError for values that cannot be converted."""
         get = self._m.get
-        tls_https = tls.for_clients(self._m, self._warnings)
+        tls_https = agent_ca.with_files(tls.for_clients(self._m, self._warnings), self._m)
         automatic = auto_encrypt.build(get("auto_encrypt", {}), self._warnings)
         ports = self._ports()
         if not tls_https.has_certificate and not automatic.tls:
@@ -140,11 +140,12 @@ class Builder:
             raft=self._raft(),
             gossip_lan=section(model.GossipTuning, get("gossip_lan").get),
             gossip_wan=section(model.GossipTuning, get("gossip_wan").get),
-            tls=tls.between_agents(self._m),
+            tls=agent_ca.between_agents(tls.between_agents(self._m), self._m),
             tls_https=tls_https,
             encrypt=self._encryption(),
             connect=self._connect(),
             auto_encrypt=automatic,
+            agent_ca=section(model.AgentCaSection, get("agent_ca", {}).get),
             limits=self._limits(),
             acl=self._acl(),
             autopilot=section(

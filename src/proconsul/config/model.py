@@ -119,6 +119,13 @@ class Tls(Section, frozen=True):
         return self.verify_incoming or self.verify_incoming_https
 
 
+class AgentCaSection(Section, frozen=True):
+    """If `enabled`, the servers sign and renew the certificates of agents."""
+
+    enabled: bool = False
+    cert_ttl_s: float = defaults.AGENT_CERT_TTL_S
+
+
 class AutoEncryptSection(Section, frozen=True):
     """Clients with `tls` get their certificates from servers with `allow_tls`."""
 
@@ -385,6 +392,7 @@ class AgentConfig(Section, frozen=True, kw_only=True):
     encrypt: Encryption
     connect: Connect
     auto_encrypt: AutoEncryptSection
+    agent_ca: AgentCaSection
     limits: Limits
     acl: Acl
     autopilot: AutopilotSection

@@ -165,6 +165,7 @@ SECTIONS: dict[str, Spec] = {
         },
     },
     "addresses": _keys(_S, "dns http https grpc grpc_tls"),
+    "agent_ca": {"enabled": _B, "cert_ttl": _D},
     "autopilot": {
         **_keys(_B, "cleanup_dead_servers disable_upgrade_migration"),
         **_keys(_D, "last_contact_threshold server_stabilization_time"),

@@ -109,9 +109,12 @@ def check(
         for name in ("ca_file", "ca_path", "cert_file", "key_file")
     }
     for path, (name, key) in files.items():
+        remedy = "Name a file that the agent may read"
+        if config.agent_ca.enabled and not merged.origin(key):
+            remedy = "Run as its owner, or create it with: proconsul setup"
         refuse_here(
             bool(path) and not os.access(path, os.R_OK), key,
-            f"{name}: cannot read {path}", "Name a file that the agent may read",
+            f"{name}: cannot read {path}", remedy,
         )  # fmt: skip
 
 

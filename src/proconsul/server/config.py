@@ -58,6 +58,9 @@ class ServerConfig(Section, frozen=True):
     """`connect.ca_config`: the first settings of a new mesh CA."""
     auto_encrypt: bool = False
     """`auto_encrypt.allow_tls`: clients may get their certificates from the mesh CA."""
+    agent_ca: bool = False
+    """`agent_ca.enabled`: the servers sign the certificates of agents. It needs `data_dir`."""
+    agent_cert_ttl_s: float = defaults.AGENT_CERT_TTL_S
     mesh_gateway_federation: bool = False
     federation_anti_entropy: bool = True
     federation_prune_s: float = defaults.FEDERATION_PRUNE_S

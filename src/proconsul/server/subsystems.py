@@ -9,6 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from proconsul.server.acl.endpoints import access_control
+from proconsul.server.agent_ca.endpoints import agent_ca
 from proconsul.server.ca.endpoints import certificate_authority
 from proconsul.server.catalog.coordinates import nearest_datacenters
 from proconsul.server.catalog.endpoints import catalog
@@ -35,6 +36,7 @@ def subsystems(server: Server) -> list[Subsystem]:
         access_control(context, server.acl),
         operator(context, server.raft, server.views, network),
         certificate_authority(context, server.tls),
+        agent_ca(context),
         config_entries(context),
         intentions(context),
         catalog(context, wan, datacenters),

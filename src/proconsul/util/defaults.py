@@ -65,3 +65,7 @@ RAFT_SNAPSHOT_THRESHOLD = 16384
 RAFT_TRAILING_LOGS = 10240
 STATUS_S = 8.0
 """The time limit of a whole report about the federation."""
+
+AGENT_CERT_TTL_S = 30 * 24 * 3600.0
+AGENT_CA_FILE, AGENT_CERT_FILE = "tls/ca.pem", "tls/agent.pem"
+"""With `agent_ca.enabled`: the roots, and the certificate with its key, relative to the data directory."""

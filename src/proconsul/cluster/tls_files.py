@@ -1,0 +1,65 @@
+"""The files of an agent with `agent_ca.enabled`, in the folder `tls` of its data directory.
+
+    ca.pem          the trusted roots; public
+    agent.pem       the certificate chain and its key, in one file so that they change together
+    trust.json      the CA's public state as last seen, which outlives the restore of an old snapshot
+    first-ca.json   only on the first server, and only until its Raft state has the root's key
+
+All functions block and may raise `OSError`. Each file is replaced atomically and durably.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from datetime import UTC, datetime
+from pathlib import Path
+
+import msgspec
+
+from proconsul.domain.agent_ca import AgentName, Issued, Signer
+from proconsul.pki import agent_ca
+from proconsul.pki.certificates import CertificateError, load_certificate, load_key
+from proconsul.util import defaults
+
+FIRST_CA_FILE = "tls/first-ca.json"
+TRUST_FILE = "tls/trust.json"
+
+
+def create_first(data_dir: Path, name: AgentName, domain: str = defaults.DOMAIN) -> Signer:
+    """Creates the CA and the certificate of a federation's first server. Replaces earlier files."""
+    now, key = datetime.now(UTC), agent_ca.new_key()
+    root = agent_ca.create_root(1, now)
+    request = agent_ca.signing_request(key)
+    chain = agent_ca.sign_agent(root, name, domain, request, now, defaults.AGENT_CERT_TTL_S)
+    write(data_dir / FIRST_CA_FILE, msgspec.json.encode(root).decode())
+    install(data_dir, key, Issued(chain, root.certificate))
+    return root
+
+
+def install(data_dir: Path, key: str, issued: Issued) -> None:
+    """Saves an agent's key, certificate and roots. Raises `CertificateError` if the key does not fit."""
+    if load_certificate(issued.certificate).public_key() != load_key(key).public_key():
+        raise CertificateError("the certificate was issued for another key")
+    write(data_dir / defaults.AGENT_CA_FILE, issued.bundle, 0o644)
+    write(data_dir / defaults.AGENT_CERT_FILE, issued.certificate + key)
+
+
+def write(path: Path, content: str, mode: int = 0o600) -> None:
+    """Replaces a file. After a crash, it has either the old or the new content."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    descriptor, temporary = tempfile.mkstemp(dir=path.parent, prefix=".")
+    try:
+        with os.fdopen(descriptor, "w", encoding="utf-8") as file:
+            file.write(content)
+            file.flush()
+            os.fchmod(descriptor, mode)
+            os.fsync(descriptor)
+        Path(temporary).replace(path)
+    finally:
+        Path(temporary).unlink(missing_ok=True)
+    directory = os.open(path.parent, os.O_RDONLY)
+    try:
+        os.fsync(directory)
+    finally:
+        os.close(directory)

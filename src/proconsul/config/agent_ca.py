@@ -1,0 +1,65 @@
+"""`agent_ca`: the servers sign the certificates of agents, which keep them in their data directories."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from proconsul.config import model
+from proconsul.config.merge import Merged
+from proconsul.util import defaults
+
+TTL_S_MIN, TTL_S_MAX = 10.0, 365 * 24 * 3600.0
+_FILES = ("ca_file", "ca_path", "cert_file", "key_file")
+_VERIFICATIONS = ("verify_incoming_rpc", "verify_outgoing", "verify_server_hostname")
+
+
+def with_files(tls: model.Tls, merged: Merged) -> model.Tls:
+    """Returns `tls` with the managed files where it has none of its own."""
+    if not merged.get("agent_ca.enabled"):
+        return tls
+    data_dir = Path(merged.get("data_dir", ""))
+    if not (tls.cert_file or tls.key_file):
+        both = str(data_dir / defaults.AGENT_CERT_FILE)
+        tls = replace(tls, cert_file=both, key_file=both)
+    return tls if tls.has_ca else replace(tls, ca_file=str(data_dir / defaults.AGENT_CA_FILE))
+
+
+def between_agents(tls: model.Tls, merged: Merged) -> model.Tls:
+    """Returns the settings of the server port. With a managed CA, everything there is verified."""
+    if not merged.get("agent_ca.enabled"):
+        return tls
+    return replace(with_files(tls, merged), **dict.fromkeys(_VERIFICATIONS, True))
+
+
+def check(config: model.AgentConfig, merged: Merged, refuse: Callable[..., None]) -> None:
+    """Refuses settings that cannot work, by calling `refuse(when, key, text, remedy)`."""
+    if not config.agent_ca.enabled:
+        return
+    refuse(
+        not config.data_dir, "agent_ca.enabled",
+        "agent_ca.enabled keeps the certificate in the data directory", "Set data_dir",
+    )  # fmt: skip
+    refuse(
+        not TTL_S_MIN <= config.agent_ca.cert_ttl_s <= TTL_S_MAX, "agent_ca.cert_ttl",
+        "agent_ca.cert_ttl must be between 10s and 8760h", "Remove it to get 720h",
+    )  # fmt: skip
+    refuse(
+        config.auto_encrypt.tls or config.auto_encrypt.allow_tls, "auto_encrypt",
+        "auto_encrypt cannot be used with agent_ca.enabled: certificates of services would pass as agents",
+        "Remove auto_encrypt, and add clients with: proconsul federation invite",
+    )  # fmt: skip
+    prefixes = ("", "tls.defaults.", "tls.internal_rpc.")
+    for key in (prefix + name for prefix in prefixes for name in _FILES):
+        refuse(
+            bool(merged.get(key)), key, f"{key} cannot be used with agent_ca.enabled",
+            "Remove one of them. Your own certificate for HTTPS belongs in tls.https",
+        )  # fmt: skip
+    switches = [prefix + name for prefix in prefixes for name in _VERIFICATIONS]
+    for key in (*switches, "tls.internal_rpc.verify_incoming"):
+        refuse(
+            merged.get(key) is False, key,
+            f"{key} cannot be turned off with agent_ca.enabled", "Remove it",
+        )  # fmt: skip

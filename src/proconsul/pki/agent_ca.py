@@ -1,0 +1,169 @@
+"""Creates the certificates of the agents' managed CA: roots, intermediates and leaves (RFC 5280).
+
+Keys are EC P-256. Only the public key of a signing request is used, never its names. `now` is in UTC.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from datetime import datetime, timedelta
+from urllib.parse import quote
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from msgspec.structs import replace
+
+from proconsul.domain.agent_ca import AgentName, Root, Signer
+from proconsul.domain.server_names import server_name
+from proconsul.pki.ca import key_usage, new_builder
+from proconsul.pki.certificates import (
+    PublicKey,
+    SigningRequestError,
+    common_name,
+    key_id,
+    key_pem_of,
+    load_certificate,
+    load_key,
+    load_request,
+    pem_of,
+    public_key_of,
+)
+
+BACKDATE = timedelta(hours=1)
+"""Certificates are valid from this long before they are issued, because clocks differ."""
+ROOT_LIFETIME = timedelta(days=3650)
+CHAIN_MAX = 8
+"""The certificates that a new root inherits. Each rotation adds one, or two after a promotion."""
+ADDRESSES_MAX = 16
+URI_PREFIX = "proconsul://agent/"
+
+_LABEL = r"[A-Za-z0-9_-]{1,63}"
+
+
+def new_key() -> str:
+    """Returns a new private key."""
+    return key_pem_of(ec.generate_private_key(ec.SECP256R1()))
+
+
+def signing_request(key: str) -> str:
+    """Returns a signing request (PKCS #10) for the public half of `key`."""
+    builder = x509.CertificateSigningRequestBuilder().subject_name(common_name("proconsul"))
+    return pem_of(builder.sign(load_key(key), hashes.SHA256()))
+
+
+def key_id_of(certificate: x509.Certificate) -> str:
+    """Returns the SHA-256 of the public key. The certificate's own key ID could be forged."""
+    return key_id(public_key_of(certificate)).hex()
+
+
+def create_root(generation: int, now: datetime, previous: Signer | None = None) -> Signer:
+    """Returns a new root.
+
+    `previous` cross-signs it, so that a peer that knows only an earlier root accepts the new certificates.
+    That does not make anybody accept old certificates.
+    """
+    key = new_key()
+    public = load_key(key).public_key()
+    own_id = key_id(public).hex()
+    number = x509.NameAttribute(NameOID.GENERATION_QUALIFIER, str(generation))
+    subject = x509.Name([*common_name(f"proconsul agent CA {own_id[:16]}"), number])
+    builder = _builder(subject, subject, public, now, now + ROOT_LIFETIME, is_ca=True)
+    certificate = _sign(builder, key)
+    signer = Signer(Root(own_id, generation, certificate), own_id, certificate, "", key)
+    if previous is None:
+        return signer
+    chain = x509.load_pem_x509_certificates(_sign_ca(previous, subject, public, now).encode())
+    return replace(signer, chain="".join(map(pem_of, chain[:CHAIN_MAX])))
+
+
+def oldest_generation(bundle: str) -> int:
+    """Returns the generation of the first root in `bundle`; 0 if it is not from a managed CA."""
+    found = load_certificate(bundle).subject.get_attributes_for_oid(NameOID.GENERATION_QUALIFIER)
+    return int(found[0].value) if found else 0
+
+
+def sign_intermediate(signer: Signer, datacenter: str, request: str, now: datetime) -> str:
+    """Returns the chain of a datacenter's new signer. Raises `SigningRequestError`."""
+    public = _requested_key(request)
+    subject = common_name(f"proconsul agent CA {key_id(public).hex()[:16]} {datacenter}"[:64])
+    return _sign_ca(signer, subject, public, now)
+
+
+def sign_agent(
+    signer: Signer, name: AgentName, domain: str, request: str, now: datetime, ttl_s: float
+) -> str:
+    """Returns an agent's certificate chain. Raises `SigningRequestError` for a bad name or request."""
+    names = _alternative_names(name, domain.rstrip("."))
+    subject, issuer = common_name(names[0].value[:64]), load_certificate(signer.certificate).subject
+    end = now + timedelta(seconds=ttl_s)
+    usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+    builder = (
+        _builder(subject, issuer, _requested_key(request), now, end, is_ca=False)
+        .add_extension(x509.SubjectAlternativeName(names), critical=False)
+        .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
+    )
+    return _sign(builder, signer.key) + signer.chain
+
+
+def _alternative_names(name: AgentName, domain: str) -> list[x509.GeneralName]:
+    datacenter, node = name.datacenter, name.node
+    if not re.fullmatch(_LABEL, datacenter):
+        raise SigningRequestError(f"datacenter {datacenter!r}: use letters, digits, - and _")
+    if not 0 < len(node) < 256:
+        raise SigningRequestError("a node name needs 1 to 255 characters")
+    if name.is_server and not re.fullmatch(rf"{_LABEL}(\.{_LABEL})*", node):
+        raise SigningRequestError(f"server name {node!r}: use letters, digits, - and _")
+    try:
+        addresses = dict.fromkeys(map(ipaddress.ip_address, (*name.addresses, "127.0.0.1", "::1")))
+    except ValueError as error:
+        raise SigningRequestError(str(error)) from None
+    if len(addresses) > ADDRESSES_MAX:
+        raise SigningRequestError(f"a certificate has at most {ADDRESSES_MAX} addresses")
+    role, hosts = "client", [f"client.{datacenter}.{domain}"]
+    if name.is_server:
+        role, hosts = "server", [server_name(datacenter, domain, label) for label in ("", node)]
+    return [
+        *map(x509.DNSName, (*hosts, "localhost")),
+        *map(x509.IPAddress, addresses),
+        x509.UniformResourceIdentifier(f"{URI_PREFIX}{datacenter}/{role}/{quote(node, safe='')}"),
+    ]
+
+
+def _requested_key(request: str) -> PublicKey:
+    _, public = load_request(request)
+    if not isinstance(public, ec.EllipticCurvePublicKey) or public.curve.name != "secp256r1":
+        raise SigningRequestError("the agents' CA signs only EC P-256 keys")
+    return public
+
+
+def _sign_ca(signer: Signer, subject: x509.Name, public: PublicKey, now: datetime) -> str:
+    # There are no name constraints and no path length: any datacenter may become the primary.
+    issuer = load_certificate(signer.certificate).subject
+    builder = _builder(subject, issuer, public, now, now + ROOT_LIFETIME, is_ca=True)
+    return _sign(builder, signer.key) + signer.chain
+
+
+def _builder(
+    subject: x509.Name,
+    issuer: x509.Name,
+    public: PublicKey,
+    now: datetime,
+    end: datetime,
+    *,
+    is_ca: bool,
+) -> x509.CertificateBuilder:
+    return (
+        new_builder(subject, issuer, public, x509.random_serial_number(), now - BACKDATE, end)
+        .add_extension(key_usage(is_ca=is_ca), critical=True)
+        .add_extension(x509.BasicConstraints(ca=is_ca, path_length=None), critical=True)
+        .add_extension(x509.SubjectKeyIdentifier(key_id(public)), critical=False)
+    )
+
+
+def _sign(builder: x509.CertificateBuilder, key: str) -> str:
+    private = load_key(key)
+    authority = x509.AuthorityKeyIdentifier(key_id(private.public_key()), None, None)
+    return pem_of(builder.add_extension(authority, critical=False).sign(private, hashes.SHA256()))

@@ -1,0 +1,1 @@
+"""The managed CA that signs the certificates of agents."""
