@@ -41,6 +41,9 @@ LONG_S = 0.02
 other, because each unfinished one holds memory."""
 WAITING_MAX, WAITING_OF_CLIENT_MAX = 4096, 1024
 """How many computations may be queued: in total, and for one client."""
+SPINS_MAX = 8
+"""After so many iterations with queued work, the thread sleeps for a moment. A loop with short iterations
+takes the GIL back before the consensus thread wakes, and never holds it long enough to be preempted."""
 OVER_BUDGET = "the request needs more computation than it may use, ask for less"
 
 budget_s: ContextVar[float] = ContextVar("budget_s", default=math.inf)
@@ -68,7 +71,7 @@ class Scheduler:
         self._flows: dict[Hashable, list[tuple[tuple[float, ...], int, Callable[[], object]]]] = {}
         """A heap of (priority, serial, callback) for each key in `_new` or `_old`."""
         self._new, self._old = deque[Hashable](), deque[Hashable]()
-        self._serials = count()
+        self._serials, self._spins = count(), count(1)
 
     def has_time(self) -> bool:
         """Returns True if more work may start in this loop iteration."""
@@ -106,6 +109,8 @@ class Scheduler:
         if not self._flows:
             self._is_scheduled = False
             return
+        if next(self._spins) % SPINS_MAX == 0:
+            time.sleep(1e-6)
         try:
             self._queued_since = self.clock()
             while self._new:

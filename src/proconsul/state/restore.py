@@ -85,6 +85,11 @@ def _load(batches: Iterator[list[bytes]]) -> tuple[Tables, ChunkAssembler]:
     return tables, chunker
 
 
+def record_types(chunks: Iterable[bytes]) -> set[int]:
+    """Returns the types of the records in a snapshot. Raises `FsmError` or `WireError` if it is damaged."""
+    return {record[0] for records in split_records(chunks) for record in records}
+
+
 def config_entry_kinds(chunks: Iterable[bytes]) -> set[str]:
     """Returns the kinds of the config entries in a snapshot. Raises `FsmError` if it is damaged."""
     records = chain.from_iterable(split_records(chunks))

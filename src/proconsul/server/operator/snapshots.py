@@ -16,6 +16,7 @@ from typing import IO, TYPE_CHECKING, BinaryIO, TypeVar, cast
 
 from proconsul.domain import errors
 from proconsul.domain.errors import DomainError
+from proconsul.domain.messages import MessageType
 from proconsul.domain.operator import SnapshotOp, SnapshotRequest, SnapshotResponse
 from proconsul.net.stream import PushStream
 from proconsul.raft.core.types import LeadershipLost
@@ -26,7 +27,7 @@ from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotRelay, serve
 from proconsul.runtime.workers import load
 from proconsul.server.config_entries.intentions import refuse_beside_consul
 from proconsul.state.errors import FsmError
-from proconsul.state.restore import config_entry_kinds
+from proconsul.state.restore import config_entry_kinds, record_types
 from proconsul.util.errors import ProconsulError
 from proconsul.wire.raft import SNAPSHOT_VERSION
 
@@ -195,15 +196,23 @@ class Snapshots:
             raise failure
 
     async def _check_for_consul(self, state: BinaryIO) -> None:
-        """Refuses a snapshot with service-intentions, which the Consul servers could not restore."""
-        state.seek(0)
+        """Refuses a snapshot with service-intentions or records, which Consul could not restore."""
+
+        def chunks() -> Iterator[bytes]:
+            state.seek(0)
+            return iter(lambda: state.read(READ_BYTES), b"")
+
         try:
-            chunks = iter(lambda: state.read(READ_BYTES), b"")
-            kinds = await asyncio.to_thread(config_entry_kinds, chunks)
+            kinds = await asyncio.to_thread(config_entry_kinds, chunks())
         except FsmError as error:
             raise _failed(f"failed to restore snapshot: {error}") from error
         for kind in kinds:
             refuse_beside_consul(self._context, kind)
+        if MessageType.SYSTEM_METADATA in await asyncio.to_thread(record_types, chunks()):
+            raise _failed(
+                "the snapshot has system metadata, which the Consul servers of this datacenter cannot "
+                "restore: replace them with proconsul first"
+            )
 
     async def _replace(
         self, meta: ArchiveMeta, state: BinaryIO, files: ExitStack

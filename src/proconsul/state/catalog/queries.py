@@ -355,11 +355,8 @@ class CatalogQueries:
             keys = [key] if key in t.nodes else []
             watched = (("node", key), ("node-services", key), ("node-checks", key))
             index, watch = self._index_and_watch(tables, *watched)
-        # The tables may change between two batches.
-        copies = [
-            (t.nodes[key], dict(t.services.get(key, {})), dict(t.checks.get(key, {})))
-            for key in keys
-            if readable
-        ]
-        rows = yield from map_rows(copies, lambda parts: node_info(*parts))
+        snapshot = t.node_snapshots.take()
+        rows = yield from map_rows(
+            keys if readable else [], lambda key: node_info(*snapshot[key][:3])
+        )
         return QueryResult(index, rows, watch)
