@@ -6,10 +6,11 @@ from typing import Annotated, Any
 
 from msgspec import Raw, field
 
-from proconsul.domain.base import GoStruct, Int64, Uint64
+from proconsul.domain.base import GoStruct, Int64, Uint64, bytes_of
 from proconsul.domain.federation import ZERO_TIME
 from proconsul.domain.fields import Tag
 from proconsul.domain.options import QueryMeta, WriteRequest
+from proconsul.wire.gotime import decode_time
 
 CA_SET_ROOTS = "set-roots"
 CA_SET_CONFIG = "set-config"
@@ -41,6 +42,11 @@ class CARoot(GoStruct, frozen=True, gc=False):
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
 
+    @property
+    def rotated_out_ns(self) -> int:
+        """When another root became active, in nanoseconds since 1970; negative if that has not happened."""
+        return decode_time(bytes_of(self.raw_rotated_out_at))
+
 
 class IndexedCARoots(QueryMeta, frozen=True, gc=False):
     """The trusted roots, and the trust domain (`<cluster id>.<domain>`)."""
@@ -69,6 +75,16 @@ class CAConsulProviderState(GoStruct, frozen=True, gc=False):
     intermediate_cert: str = ""
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
+
+    @property
+    def signing_cert(self) -> str:
+        """The certificate of `private_key`."""
+        return self.intermediate_cert or self.root_cert
+
+    def root_in(self, roots: list[CARoot]) -> CARoot | None:
+        """Returns the one of `roots` under which this key signs."""
+        wanted = self.root_cert.strip()
+        return next((root for root in roots if root.root_cert.strip() == wanted), None)
 
 
 class CARequest(WriteRequest, frozen=True, gc=False):

@@ -65,13 +65,17 @@ def terminating_gateway_resources(
             if sni in inbounds or not is_valid_sni(sni):
                 continue
             assembly.add(sni, _cluster, sni, service, subset, snapshot.is_dns_logical)
+            aliases = [
+                service_sni(name, snapshot.datacenter, domain, subset=subset)
+                for domain in snapshot.trust.other_domains
+            ]
             inbounds[sni] = Inbound(
                 name=f"terminating_gateway_default_{name}_default",
                 service=name,
                 protocol=service.protocol,
                 access=service.access,
                 cluster=sni,
-                server_names=(sni,),
+                server_names=tuple(sorted({sni, *filter(is_valid_sni, aliases)})),
                 connect_attempts=SERVICE_ATTEMPTS_MAX,
                 bytes_max=RESOURCE_BYTES_MAX // len(service.subsets),
             )

@@ -33,6 +33,8 @@ class Trust:
 
     domain: str
     roots_pem: str
+    other_domains: tuple[str, ...] = ()
+    """The trust domains of further roots. Peers use them while the datacenter moves to another mesh."""
 
 
 @dataclass(frozen=True, slots=True)

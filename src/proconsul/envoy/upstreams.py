@@ -51,6 +51,8 @@ class UpstreamTarget(Struct, frozen=True):
     last_resort: UpstreamTarget | None = None
     """It replaces this target if no target is healthy. Often no agent runs the checks of external services,
     so their terminating gateways are then still tried, as in Consul."""
+    aliases: tuple[str, ...] = ()
+    """The same identity in the other trusted trust domains."""
 
     @property
     def is_healthy(self) -> bool:
@@ -142,7 +144,12 @@ def _add_stage(
         name=name,
         source=source,
         sni=targets[0].sni,
-        identities=tuple(target.identity for target in targets if target.identity),
+        identities=tuple(
+            uri
+            for target in targets
+            if target.identity
+            for uri in sorted((target.identity, *target.aliases))
+        ),
         protocol=upstream.chain.protocol,
         connect_timeout_s=FAILOVER_TIMEOUT_S if is_hurried else resolver.connect_timeout_ns / 1e9,
         has_fallback=has_fallback,

@@ -196,8 +196,12 @@ class ConnectQueries:
         """A secret of the servers: never answer a request with it."""
         return self._tables().ca_provider_states.get(state_id)
 
-    def signing_state(self, root: CARoot) -> CAConsulProviderState | None:
-        """The built-in provider's state that holds this root's key. A secret of the servers, too."""
-        wanted = root.root_cert.strip()
+    def signing_states(self) -> list[CAConsulProviderState]:
+        """The built-in provider's states that have a key and its certificate. They are secrets, too."""
         states = self._tables().ca_provider_states.values()
-        return next((s for s in states if s.root_cert.strip() == wanted and s.private_key), None)
+        return [state for state in states if state.private_key and state.root_cert]
+
+    def signing_state(self, root: CARoot) -> CAConsulProviderState | None:
+        """The state that holds this root's own key, and not that of an intermediate below it."""
+        states = (state for state in self.signing_states() if not state.intermediate_cert)
+        return next((state for state in states if state.root_in([root])), None)

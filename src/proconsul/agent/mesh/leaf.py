@@ -41,6 +41,8 @@ log = logging.getLogger("proconsul.agent.connect")
 
 SPREAD_S = 30.0
 """Agents ask for new leaves within this time after a rotation. After a refusal they wait as long again."""
+MOVED_SPREAD_S = 5.0
+"""Replaces `SPREAD_S` if the trust domain has changed, because other datacenters refuse the old leaves."""
 RENEW_FROM, RENEW_TO = 0.5, 0.6
 """Parts of a leaf's life between which it is renewed."""
 RETRY_S_MIN, RETRY_S_MAX = 1.0, 60.0
@@ -319,7 +321,9 @@ class LeafManager:
                 entry.forced_at, entry.rotation_at = math.inf, 0.0
         elif not entry.rotation_at:
             entry.rotation_at = now
-            entry.forced_at = now + self._rng.uniform(0, SPREAD_S)
+            uri = entry.cert.service_uri if entry.cert else ""
+            has_moved = uri and not uri.startswith(f"spiffe://{roots.trust_domain.lower()}/")
+            entry.forced_at = now + self._rng.uniform(0, MOVED_SPREAD_S if has_moved else SPREAD_S)
 
     def _postpone(self, entry: _Entry, error: Exception) -> None:
         now = self._wall()

@@ -62,7 +62,11 @@ async def trust(query: ProxyQuery) -> Trust | None:
     """Returns the roots of the mesh, or None while this datacenter has none."""
     response = await query.next(methods.CONNECT_CA_ROOTS, DCSpecificRequest())
     roots = sorted(f"{root.root_cert.strip()}\n" for root in response.roots or ())
-    return Trust(response.trust_domain, "".join(roots)) if response.trust_domain else None
+    clusters = {root.external_trust_domain.partition(".")[0] for root in response.roots or ()}
+    others = tuple(
+        sorted({f"{name}.consul" for name in clusters if name} - {response.trust_domain})
+    )
+    return Trust(response.trust_domain, "".join(roots), others) if response.trust_domain else None
 
 
 async def leaf(query: ProxyQuery, service: str, dns_names: tuple[str, ...]) -> Leaf:

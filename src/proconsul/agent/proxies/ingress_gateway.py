@@ -27,7 +27,7 @@ def ingress_gateway_snapshot(
     if trust is None or has_tls is None or links is None:
         return None
     leaf = _leaf(gateway.service, agent, links if has_tls else None, inputs)
-    collector = Upstreams(inputs, agent.datacenter, trust.domain, shares_routes=True)
+    collector = Upstreams(inputs, agent.datacenter, trust, shares_routes=True)
     upstreams, served = {}, []
     for link in links:
         with inputs.section(f"the service {link.service.name}") as section:

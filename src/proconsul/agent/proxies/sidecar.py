@@ -30,7 +30,7 @@ def sidecar_snapshot(
     leaf = inputs.get_section(f"the certificate of {service}", fetch.leaf, service, ())
     access = inputs.get(fetch.access, service, agent.default_allows)
     protocol = settings.text("protocol").lower() or inputs.get(fetch.protocol, service)
-    collector, upstreams = Upstreams(inputs, agent.datacenter, trust.domain), []
+    collector, upstreams = Upstreams(inputs, agent.datacenter, trust), []
     for wanted in proxy.upstreams or ():
         bind = _bind_of(wanted)
         with inputs.section(bind.listener) as upstream:

@@ -17,6 +17,7 @@ from proconsul.domain.mesh_rules import first_gateways, gateway_mode_entries
 from proconsul.domain.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
 from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.names import service_sni
+from proconsul.envoy.tls import Trust
 from proconsul.envoy.upstreams import ResolvedUpstream, UpstreamTarget
 
 
@@ -27,13 +28,14 @@ class Upstreams:
         self,
         inputs: ProxyInputs,
         datacenter: str,
-        trust_domain: str,
+        trust: Trust,
         *,
         shares_routes: bool = False,
     ) -> None:
         """`shares_routes` is True if the routes of several upstreams are in one resource of Envoy."""
         self._shares_routes = shares_routes
-        self._inputs, self._datacenter, self._trust_domain = inputs, datacenter, trust_domain
+        self._inputs, self._datacenter, self._trust_domain = inputs, datacenter, trust.domain
+        self._other_domains = trust.other_domains
         self._owners: dict[str, str] = {}
         """The service that each cluster leads to, by the cluster's name."""
         self._query_overrides: dict[str, DiscoveryChainRequest] = {}
@@ -127,16 +129,26 @@ class Upstreams:
         identity = (
             "" if target.external else _identity(self._trust_domain, datacenter, target.service)
         )
+        aliases = tuple(
+            _identity(other, datacenter, target.service) for other in self._other_domains
+        )
         if not through:
             is_routed = target.external or bool(found and found.terminating)
             return UpstreamTarget(
-                datacenter, target.sni, identity, found.endpoints if found else None, is_routed
+                datacenter,
+                target.sni,
+                identity,
+                found.endpoints if found else None,
+                is_routed,
+                aliases=aliases,
             )
         gateways = self._gateways(through)
         # If only the servers of a datacenter are silent, its services may still work, so they are tried.
         if gateways and found is not None and not found.is_healthy:
             gateways = tuple(replace(gateway, healthy=False) for gateway in gateways)
-        return UpstreamTarget(datacenter, target.sni, identity, gateways, is_routed_by_sni=True)
+        return UpstreamTarget(
+            datacenter, target.sni, identity, gateways, is_routed_by_sni=True, aliases=aliases
+        )
 
     def _gateways(self, datacenter: str) -> tuple[ClusterEndpoint, ...] | None:
         if datacenter != self._datacenter:

@@ -5,17 +5,29 @@ Leaf certificates are not seen here, because only the agent of a proxy has them.
 
 from __future__ import annotations
 
-from datetime import datetime
+from datetime import datetime, timedelta
+from typing import NamedTuple
 
+from proconsul.agent.mesh.leaf import SPREAD_S
 from proconsul.diagnostics.explanation.facts import Facts
 from proconsul.diagnostics.explanation.report import Hop, shortened
 from proconsul.domain.connect import CARoot, IndexedCARoots
 from proconsul.domain.errors import NO_PATH_TO_DATACENTER
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.pki.certificates import facts_of
+from proconsul.pki.ca import BACKDATE
+from proconsul.pki.certificates import CertificateFacts, facts_of
 from proconsul.rpc import methods
 
 _SECONDARY = "Check primary_datacenter and the replication token of the secondary, and read its leader's log."
+
+
+class _Authority(NamedTuple):
+    """The CA of one datacenter. `signer` signs its leaves under `root`, which need not be the active one."""
+
+    datacenter: str
+    trusted: IndexedCARoots
+    root: CARoot
+    signer: CertificateFacts
 
 
 def datacenter_hop(facts: Facts, datacenter: str) -> Hop:
@@ -50,33 +62,53 @@ def certificates_hop(facts: Facts, datacenter: str) -> Hop:
         active = next((root for root in found.response.roots or () if root.active), None)
         if active is None:
             return hop.fails("no-roots", f"{name} has no certificate authority yet.", _SECONDARY)
-        end = _valid_until(active)
+        if (side := _authority(name, found.response, active)) is None:
+            reason = f"{name} signs with a key that belongs to none of its roots."
+            return hop.fails("roots-differ", reason, _SECONDARY)
+        end = min(side.signer.not_after, facts_of(side.root.root_cert).not_after)
         if end <= facts.now:
             remedy = f"Replace an expired root with `proconsul connect ca set-config`. {_SECONDARY}"
             return hop.fails("expired", f"The authority of {name} expired on {end:%F}.", remedy)
-        sides.append(found.response)
-        lines.append(f"{name}: root {active.id[:23]}, authority valid until {end:%F}")
-    return _compare(Hop("certificates", datacenter, details=tuple(lines)), sides[0], sides[-1])
+        sides.append(side)
+        lines.append(f"{name}: root {side.root.id[:23]}, authority valid until {end:%F}")
+    return _compare(
+        Hop("certificates", datacenter, details=tuple(lines)), sides[0], sides[-1], facts.now
+    )
 
 
-def _valid_until(root: CARoot) -> datetime:
-    """A secondary signs with the last intermediate. One with the root's own key is only cross-signed."""
-    own = facts_of(root.root_cert)
-    if root.intermediate_certs:
-        signer = facts_of(root.intermediate_certs[-1])
-        if signer.subject_key_id != own.subject_key_id:
-            return min(own.not_after, signer.not_after)
-    return own.not_after
+def _authority(datacenter: str, trusted: IndexedCARoots, active: CARoot) -> _Authority | None:
+    """Finds the certificate that `SigningKeyID` names, or without that ID the last intermediate."""
+    for root in (active, *(trusted.roots or ())):
+        own = facts_of(root.root_cert)
+        for signer in (*map(facts_of, reversed(root.intermediate_certs or ())), own):
+            is_cross_signed = signer is not own and signer.subject_key_id == own.subject_key_id
+            if not is_cross_signed and active.signing_key_id in ("", signer.subject_key_id):
+                return _Authority(datacenter, trusted, root, signer)
+    return None
 
 
-def _compare(hop: Hop, ours: IndexedCARoots, theirs: IndexedCARoots) -> Hop:
-    if ours.trust_domain != theirs.trust_domain:
-        reason = f"The trust domains differ: {ours.trust_domain} and {theirs.trust_domain}."
+def _compare(hop: Hop, ours: _Authority, theirs: _Authority, now: datetime) -> Hop:
+    domain = ours.trusted.trust_domain
+    if domain != theirs.trusted.trust_domain:
+        reason = f"The trust domains differ: {domain} and {theirs.trusted.trust_domain}."
         return hop.fails("trust-domains-differ", reason, _SECONDARY)
-    shared = {root.id for root in ours.roots or ()} & {root.id for root in theirs.roots or ()}
-    if not shared:
-        return hop.fails("roots-differ", "The datacenters have no root in common.", _SECONDARY)
-    if not {ours.active_root_id, theirs.active_root_id} <= shared:
-        reason = "A new root has reached only one datacenter. Calls work if it was cross-signed."
-        return hop.unknown("roots-differ", reason, _SECONDARY)
-    return hop.works(f"Both sides trust the same root of {ours.trust_domain}.")
+    verdict = hop.works(f"Both sides trust the same root of {domain}.")
+    for side, peer in ((ours, theirs), (theirs, ours)):
+        accepted = {root.id: root.root_cert for root in peer.trusted.roots or ()}
+        if side.root.id not in accepted:
+            issuers = {facts_of(pem).authority_key_id for pem in side.root.intermediate_certs or ()}
+            if issuers.isdisjoint(facts_of(pem).subject_key_id for pem in accepted.values()):
+                reason = (
+                    f"{side.datacenter} signs under a root that {peer.datacenter} does not trust."
+                )
+                return hop.fails("roots-differ", reason, _SECONDARY)
+            reason = (
+                "A new root has reached only one datacenter. Calls work while it is cross-signed."
+            )
+            verdict = hop.unknown("roots-differ", reason, _SECONDARY)
+        elif now < side.signer.not_before + BACKDATE + timedelta(seconds=SPREAD_S) and any(
+            not root.active and root.id not in accepted for root in side.trusted.roots or ()
+        ):
+            reason = f"Proxies in {side.datacenter} may still have certificates that {peer.datacenter} refuses."
+            verdict = hop.unknown("roots-differ", reason, f"Ask again in {SPREAD_S:.0f} seconds.")
+    return verdict

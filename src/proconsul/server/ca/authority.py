@@ -15,17 +15,16 @@ from msgspec.structs import replace
 from proconsul.cluster.rate import Signal
 from proconsul.domain import ca_config
 from proconsul.domain import connect as ca
-from proconsul.domain.base import bytes_of
 from proconsul.domain.federation import raw_time
 from proconsul.domain.messages import MessageType
 from proconsul.domain.spiffe import SigningId
 from proconsul.runtime.workers import load
 from proconsul.server.ca.limits import SigningLimits
+from proconsul.server.ca.primary import ensure_root
 from proconsul.server.ca.provider import PROVIDER, CaError, CaProvider, root_row
 from proconsul.server.context import ServerContext
 from proconsul.state.errors import StateError
 from proconsul.util.errors import ProconsulError
-from proconsul.wire.gotime import ZERO_TIME_NS, decode_time
 
 log = logging.getLogger("proconsul.connect.ca")
 
@@ -46,7 +45,7 @@ class CertificateAuthority:
     """The CA of the server's datacenter. Only the leader uses it."""
 
     def __init__(self, context: ServerContext) -> None:
-        self.context, self.is_primary = context, context.config.identity.is_primary
+        self.context = context
         self.limits = SigningLimits()
         self.changing = asyncio.Lock()
         """Held while settings, roots or the state of the provider change."""
@@ -54,6 +53,10 @@ class CertificateAuthority:
         """Fires in a secondary when it may need another intermediate."""
 
     # -- current state ---------------------------------------------------------------------
+
+    @property
+    def is_primary(self) -> bool:
+        return self.context.config.identity.is_primary
 
     @property
     def config(self) -> ca.CAConfiguration | None:
@@ -69,11 +72,40 @@ class CertificateAuthority:
         return CaProvider(self.context, settings, SigningId(config.cluster_id), self.is_primary)
 
     def active_root(self) -> ca.CARoot:
-        """Returns the root that signs. Raises `CaError` if there is none yet."""
+        """Returns the active root. Raises `CaError` if there is none yet."""
         root = self.context.store.connect.active_root().value
         if root is None:
             raise CaError(NO_ROOT)
         return root
+
+    def signer(self) -> ca.CAConsulProviderState | None:
+        """Returns the state whose key signs leaves. Of several, the active root's `SigningKeyID` selects one."""
+        connect = self.context.store.connect
+        states, root = connect.signing_states(), connect.active_root().value
+        if root is None or len(states) < 2:
+            return next(iter(states), None)
+        from proconsul.pki.certificates import facts_of
+
+        own = [state for state in states if state.id == self.provider().id]
+        for state in (*own, *states):
+            if facts_of(state.signing_cert).subject_key_id == root.signing_key_id:
+                return state
+        return next(iter(own), None)
+
+    def previous_signer(self) -> ca.CAConsulProviderState | None:
+        """Returns the signer if it is from an earlier role or root, so that a handover is pending."""
+        if (signer := self.signer()) is None:
+            return None
+        if self.is_primary:
+            return signer if signer.intermediate_cert else None
+        root = self.context.store.connect.active_root().value
+        return signer if root and not signer.root_in([root]) else None
+
+    def with_previous_signer(self, root: ca.CARoot) -> ca.CARoot:
+        """Returns the row of a new root that does not cut a pending handover short."""
+        if self.previous_signer() is None:
+            return root
+        return replace(root, signing_key_id=self.active_root().signing_key_id)
 
     def first_config(self, cluster_id: str) -> ca.CAConfiguration:
         """Returns the settings of a new CA."""
@@ -98,20 +130,7 @@ class CertificateAuthority:
                 added = {"IntermediateCertTTL": ca_config.DEFAULTS["IntermediateCertTTL"]}
                 config = replace(config, config={**(config.config or {}), **added}, modify_index=0)
                 await self.set_config(config)
-            active = self.context.store.connect.active_root().value
-            provider = self.provider(config)
-            await provider.adopt_old_state(active)
-            await provider.make_root()
-            root_pem = provider.root_pem
-            if active is not None:
-                if active.root_cert.strip() != root_pem.strip():
-                    raise CaError(
-                        f'stored CA root "{active.id}" is not the active root: the key of the '
-                        "active root is not in the state, restore a snapshot that has it"
-                    )
-                return
-            await self.set_roots([await root_row(root_pem, config.cluster_id)])
-        log.info("initialized primary datacenter CA with provider: provider=%s", PROVIDER)
+            await ensure_root(self)
 
     # -- settings and rotation ---------------------------------------------------------------
 
@@ -193,6 +212,7 @@ class CertificateAuthority:
         else:
             crossed = await before.cross_sign(root.root_cert)
             root = replace(root, intermediate_certs=[crossed])
+        root = self.with_previous_signer(root)
         rows = [*self.rotated_out(but=root.id), root]  # it may have been active before
         _refuse_surplus(rows)
         await self.set_roots(rows, replace(config, modify_index=old.modify_index))
@@ -249,7 +269,8 @@ class CertificateAuthority:
                 return
             limit = 2 * ca_config.parse_lenient(config.config).leaf_ttl_ns
             roots, now = self.context.store.connect.roots().value, self.context.unix_ns()
-            kept = [root for root in roots if not _outlived(root, now - limit)]
+            in_use = signer.root_in(roots) if (signer := self.signer()) else None
+            kept = [root for root in roots if root is in_use or not _outlived(root, now - limit)]
             if len(kept) == len(roots):
                 return
             for root in roots:
@@ -273,8 +294,7 @@ def _refuse_surplus(roots: list[ca.CARoot]) -> None:
 
 
 def _outlived(root: ca.CARoot, before_ns: int) -> bool:
-    rotated_out_ns = decode_time(bytes_of(root.raw_rotated_out_at))
-    return not root.active and rotated_out_ns != ZERO_TIME_NS and rotated_out_ns < before_ns
+    return not root.active and 0 < root.rotated_out_ns < before_ns
 
 
 def _check_key(pem: str) -> None:

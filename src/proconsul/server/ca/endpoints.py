@@ -20,6 +20,8 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.filtering import require
 from proconsul.server.ca.authority import CertificateAuthority
+from proconsul.server.ca.handover import hand_over_forever
+from proconsul.server.ca.primary import sign_with_root
 from proconsul.server.ca.secondary import SecondaryCa
 from proconsul.server.ca.signing import LeafSigner
 from proconsul.server.ca.trust import trust_mesh_roots
@@ -153,10 +155,13 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
         return Subsystem(endpoints)
     leader_routines: dict[str, Work] = {"ca-pruning": authority.prune_forever}
     replicators = {}
+    finish = partial(sign_with_root, authority)
     if not authority.is_primary:
         secondary = SecondaryCa(authority)
         replicators["ca-roots"] = secondary.replicator
         leader_routines |= {"ca": secondary.follow, "ca-renewal": secondary.renew_forever}
+        finish = secondary.finish_handover
+    leader_routines["ca-handover"] = partial(hand_over_forever, authority, finish)
     loops: dict[str, Work] = {}
     if context.config.auto_encrypt and tls is not None:
         loops["auto-encrypt"] = partial(trust_mesh_roots, context.store, tls)

@@ -79,15 +79,19 @@ class CaProvider(Struct, frozen=True):
 
         `active` is the root whose key must not be lost.
         """
+        if self.state is not None and self.state.intermediate_cert:
+            # Earlier versions mistook the intermediate's key for the root's when the role changed.
+            await self.save(replace(self.state, id=replace(self, is_primary=False).id))
+            await self.forget()
         if self.state is not None:
             return
         connect = self.context.store.connect
         old = connect.provider_state(f"{self.config.private_key},{self.config.root_cert}")
         if old is None and active is not None:
             old = connect.signing_state(active)
-        if old is not None:
+        if old is not None and not old.intermediate_cert:
             await self.save(replace(old, id=self.id))
-            await self._delete(old.id)
+            await self.delete_state(old.id)
 
     async def make_root(self) -> None:
         """Stores the root that the settings contain, or a new one, unless there is a root already.
@@ -130,9 +134,15 @@ class CaProvider(Struct, frozen=True):
 
     async def forget(self) -> None:
         """Deletes the key and the certificates."""
-        await self._delete(self.id)
+        await self.delete_state(self.id)
 
-    async def _delete(self, state_id: str) -> None:
+    async def forget_other_role(self) -> None:
+        """Deletes the keys of intermediates in a primary, and those of roots in a secondary."""
+        for state in self.context.store.connect.signing_states():
+            if state.id != self.id and bool(state.intermediate_cert) == self.is_primary:
+                await self.delete_state(state.id)
+
+    async def delete_state(self, state_id: str) -> None:
         request = ca.CARequest(
             op=ca.CA_DELETE_PROVIDER_STATE,
             datacenter=self.context.datacenter,
@@ -148,11 +158,13 @@ class CaProvider(Struct, frozen=True):
 
     # -- signing ---------------------------------------------------------------------------
 
-    async def sign_leaf(self, request_pem: str, subject: Subject) -> str:
-        """Returns a leaf certificate (PEM). Raises `CaError`, `SigningRequestError`."""
-        from proconsul.pki.ca import sign_leaf
+    async def sign_leaf(
+        self, request_pem: str, subject: Subject, state: ca.CAConsulProviderState
+    ) -> str:
+        """Returns a leaf certificate (PEM) that the key in `state` signs. Raises `SigningRequestError`."""
+        from proconsul.pki.ca import Authority, sign_leaf
 
-        signer = self._signer(self.signing_pem)
+        signer = Authority(state.signing_cert, state.private_key)
         serial, now = await self.next_serial(), self.now()
         valid = timedelta(microseconds=self.config.leaf_ttl_ns // 1000)
         return await asyncio.to_thread(sign_leaf, request_pem, subject, signer, serial, now, valid)
@@ -162,7 +174,7 @@ class CaProvider(Struct, frozen=True):
         await load("proconsul.pki.ca")
         from proconsul.pki.ca import sign_intermediate
 
-        signer = self._signer(self.root_pem)
+        signer = self._root()
         serial, now = await self.next_serial(), self.now()
         valid = timedelta(microseconds=self.config.intermediate_ttl_ns // 1000)
         return await asyncio.to_thread(
@@ -173,18 +185,18 @@ class CaProvider(Struct, frozen=True):
         """Returns a new root, signed by the present one (PEM). Raises `CaError`, `CertificateError`."""
         from proconsul.pki.ca import cross_sign
 
-        signer = self._signer(self.root_pem)
+        signer = self._root()
         serial, now = await self.next_serial(), self.now()
         valid = 2 * timedelta(microseconds=self.config.leaf_ttl_ns // 1000)
         return await asyncio.to_thread(cross_sign, new_root_pem, signer, serial, now, valid)
 
-    def _signer(self, certificate_pem: str) -> Authority:
+    def _root(self) -> Authority:
         from proconsul.pki.ca import Authority
 
         state = self.state
-        if state is None or not state.private_key or not certificate_pem:
+        if state is None or not state.private_key or not state.root_cert or state.intermediate_cert:
             raise CaError(NOT_INITIALIZED)
-        return Authority(certificate_pem, state.private_key)
+        return Authority(state.root_cert, state.private_key)
 
     def now(self) -> datetime:
         from proconsul.pki.certificates import utc

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from proconsul.domain import connect as ca
 from proconsul.domain.federation import raw_time
 from proconsul.domain.options import DCSpecificRequest
+from proconsul.domain.spiffe import SigningId, authority_common_name
 from proconsul.federation.replicator import RateLimits, Replicator, RoundProgress
 from proconsul.rpc import methods
 from proconsul.server.ca.authority import CertificateAuthority
@@ -71,6 +72,11 @@ class SecondaryCa:
         self._seen = rows
         await self.adopt(rows)
 
+    async def finish_handover(self, root_id: str) -> None:
+        """Gets an intermediate under this root, which the proxies trust by now. Raises `ProconsulError`."""
+        if self._seen is not None:
+            await self.adopt(self._seen, distributed=root_id)
+
     async def renew_forever(self) -> None:
         """Renews the intermediate after half of its life, until cancelled."""
         while True:
@@ -91,7 +97,7 @@ class SecondaryCa:
             return RENEWAL_LOOK_S
         async with authority.changing:
             provider = authority.provider()
-            if not provider.signing_pem:
+            if not provider.signing_pem or authority.previous_signer():
                 return RENEWAL_LOOK_S
             half = await asyncio.to_thread(_half_life, provider.signing_pem)
             left_s = (half - provider.now()).total_seconds()
@@ -104,20 +110,33 @@ class SecondaryCa:
 
     # -- adopting --------------------------------------------------------------------------
 
-    async def adopt(self, response: ca.IndexedCARoots) -> None:
+    async def adopt(self, response: ca.IndexedCARoots, distributed: str = "") -> None:
         """Adopts the primary's roots, and gets an intermediate signed if a new one is needed.
 
+        A root that proxies cannot verify yet is only published, unless its ID is `distributed`.
         If the primary refuses to sign, the roots are adopted all the same. Raises `ProconsulError`.
         """
         authority = self._authority
         async with authority.changing:
             response = self._seen or response  # a newer one may have come while we waited
             active = _active(response)
-            config = await self._config(response.trust_domain.split(".")[0])
-            provider = authority.provider(config)
+            cluster_id, signer = response.trust_domain.split(".")[0], authority.signer()
+            if signer is None or authority.config is None:
+                await self._config(cluster_id)
+            provider = replace(authority.provider(), trust=SigningId(cluster_id))
             known = authority.context.store.connect.active_root().value
             if not self._needs_intermediate(provider, active, known):
+                await self._config(cluster_id)
                 await self._trust(response, None, None)
+                await provider.forget_other_role()
+                return
+            if (
+                signer
+                and known
+                and active.id != distributed
+                and not await asyncio.to_thread(_chains_to, active, signer)
+            ):
+                await self._trust(response, active, known)
                 return
             try:
                 signed = await self._signed(provider, active.root_cert)
@@ -126,21 +145,22 @@ class SecondaryCa:
                 raise CaError(
                     f"Primary datacenter refused to sign our intermediate CA certificate: {error}"
                 ) from error
+            await self._config(cluster_id)
             await self._keep(provider, active, signed, response)
+            await provider.forget_other_role()
         self._authority.reconfigured.fire()
         log.info("received new intermediate certificate from primary datacenter")
 
-    async def _config(self, cluster_id: str) -> ca.CAConfiguration:
+    async def _config(self, cluster_id: str) -> None:
         authority = self._authority
         config = authority.config
         if config is not None and config.cluster_id == cluster_id:
-            return config
+            return
         if config is None:
             config = authority.first_config(cluster_id)
         config = replace(config, cluster_id=cluster_id, modify_index=0)
         await authority.set_config(config)
         log.info("adopted the primary datacenter's trust domain %s.consul", cluster_id)
-        return config
 
     @staticmethod
     def _needs_intermediate(
@@ -204,12 +224,10 @@ class SecondaryCa:
         """Stores the roots that the primary trusts. `active`, if given, becomes the active one."""
         authority = self._authority
         retired = self._retired(response)
-        if active is None:
+        if active is None or (known is not None and known.id == active.id):
             if not retired:
                 return
             rows = [*authority.context.store.connect.roots().value, *retired]
-        elif known is not None and known.id == active.id:
-            return
         else:
             # keeps the signing key, or agents would take their certificates for outdated
             signer = known.signing_key_id if known is not None else active.signing_key_id
@@ -244,8 +262,15 @@ def _active(response: ca.IndexedCARoots) -> ca.CARoot:
     raise CaError("primary datacenter does not have an active root CA for Connect")
 
 
+def _chains_to(root: ca.CARoot, signer: ca.CAConsulProviderState) -> bool:
+    """True if leaves under `root` verify for a proxy that trusts only the root of `signer`."""
+    from proconsul.pki.certificates import facts_of
+
+    issuers = {facts_of(pem).authority_key_id for pem in root.intermediate_certs or ()}
+    return bool(signer.root_in([root])) or facts_of(signer.root_cert).subject_key_id in issuers
+
+
 def _request(provider: CaProvider) -> tuple[str, str]:
-    from proconsul.domain.spiffe import authority_common_name
     from proconsul.pki.ca import authority_request
     from proconsul.pki.certificates import key_pem_of
     from proconsul.pki.mesh_keys import compact_id, generate

@@ -19,7 +19,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.spiffe import NAMES_MAX, AgentId, SpiffeServiceId, leaf_dns_name
 from proconsul.runtime.workers import compute
 from proconsul.server.ca.authority import CertificateAuthority
-from proconsul.server.ca.provider import CaError
+from proconsul.server.ca.provider import NOT_INITIALIZED, CaError
 
 if TYPE_CHECKING:
     from proconsul.pki.certificates import RequestedNames
@@ -94,7 +94,8 @@ class LeafSigner:
         from proconsul.pki.ca import Subject
 
         authority = self._authority
-        root, provider = authority.active_root(), authority.provider()
+        authority.active_root()  # raises before there is a CA
+        provider = authority.provider()
         trust = provider.trust
         # agents ask for their first certificate before they know the trust domain
         if isinstance(identity, SpiffeServiceId) and not trust.can_sign(identity):
@@ -104,9 +105,11 @@ class LeafSigner:
             )
         identity = replace(identity, host=trust.host)
         async with authority.limits.admitted(provider.config):
-            own = "" if authority.is_primary else provider.signing_pem
+            if (signer := authority.signer()) is None:
+                raise CaError(NOT_INITIALIZED)
+            root = signer.root_in(authority.context.store.connect.roots().value) or ca.CARoot()
             subject = Subject(identity.common_name, identity.uri, names.dns, names.addresses)
-            leaf = await provider.sign_leaf(request_pem, subject)
+            leaf = await provider.sign_leaf(request_pem, subject, signer)
 
         def read() -> tuple[str, str, int, int]:
             from proconsul.pki import ca as x509
@@ -115,7 +118,8 @@ class LeafSigner:
             facts = facts_of(leaf)
             serial = facts.serial.to_bytes((facts.serial.bit_length() + 7) // 8, "big").hex(":")
             begins, ends = int(facts.not_before.timestamp()), int(facts.not_after.timestamp())
-            return serial, x509.chain(leaf, own, root.intermediate_certs or []), begins, ends
+            chain = x509.chain(leaf, signer.intermediate_cert, root.intermediate_certs or [])
+            return serial, chain, begins, ends
 
         serial, chain, begins, ends = await compute(read)
         index = await authority.context.apply(

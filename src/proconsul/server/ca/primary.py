@@ -1,0 +1,72 @@
+"""The CA of the primary datacenter: its first root, or a new one if it was a secondary before (ADR 23)."""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from proconsul.domain import connect as ca
+from proconsul.server.ca.provider import CaError, CaProvider, root_row
+from proconsul.server.primary import fingerprint
+
+if TYPE_CHECKING:
+    from proconsul.server.ca.authority import CertificateAuthority
+
+log = logging.getLogger("proconsul.connect.ca")
+
+
+async def ensure_root(authority: CertificateAuthority) -> None:
+    """Makes sure that the active root is one whose key is here. The caller holds `changing`.
+
+    Raises `CaError` if a datacenter that has not changed its role lacks that key.
+    """
+    connect, provider = authority.context.store.connect, authority.provider()
+    active = connect.active_root().value
+    await provider.adopt_old_state(active)
+    if active is None:
+        await provider.make_root()
+        await authority.set_roots([await root_row(provider.root_pem, provider.trust.cluster_id)])
+        log.info("initialized primary datacenter CA with provider: provider=consul")
+    elif active.root_cert.strip() != provider.root_pem.strip():
+        if authority.previous_signer() or connect.provider_state(fingerprint.ROW_ID):
+            await _take_over(authority, provider, active)
+        else:
+            await provider.make_root()  # the settings may contain it
+        if authority.active_root().root_cert.strip() != provider.root_pem.strip():
+            raise CaError(
+                f'stored CA root "{active.id}" is not the active root: the key of the '
+                "active root is not in the state, restore a snapshot that has it"
+            )
+    if connect.provider_state(fingerprint.ROW_ID):
+        await provider.delete_state(fingerprint.ROW_ID)  # it would be stale at the next demotion
+    if authority.previous_signer() is None:
+        await provider.forget_other_role()
+
+
+async def _take_over(
+    authority: CertificateAuthority, provider: CaProvider, active: ca.CARoot
+) -> None:
+    """Publishes a root of our own in the same trust domain. The intermediate goes on signing."""
+    if provider.state and not provider.state.root_in(authority.context.store.connect.roots().value):
+        await provider.forget()  # a root that was pruned must not be trusted again
+    await provider.make_root()
+    root = await root_row(provider.root_pem, provider.trust.cluster_id)
+    if root.id != active.id:
+        root = authority.with_previous_signer(root)
+    await authority.set_roots([*authority.rotated_out(but=root.id), root])
+    log.info("took the CA over from the former primary datacenter: root=%s", root.id)
+
+
+async def sign_with_root(authority: CertificateAuthority, root_id: str) -> None:
+    """Ends the handover to this root, unless another one has become active. Raises `ProconsulError`."""
+    async with authority.changing:
+        active, provider = authority.active_root(), authority.provider()
+        if active.id != root_id or not provider.is_primary:
+            return
+        own = await root_row(active.root_cert, provider.trust.cluster_id)
+        active = replace(active, signing_key_id=own.signing_key_id)
+        await authority.set_roots([*authority.rotated_out(but=root_id), active])
+        await provider.forget_other_role()
+    log.info("signing with the new CA root: root=%s", root_id)
