@@ -9,6 +9,7 @@ from types import MethodType, SimpleNamespace
 from typing import Any
 
 from proconsul.cluster.identity import Identity
+from proconsul.cluster.rate import Signal
 from proconsul.cluster.router import Router
 from proconsul.domain import catalog as c
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer, authorizer
@@ -28,6 +29,7 @@ from proconsul.server.kv.endpoints import key_value_store
 from proconsul.server.operator.endpoints import operator
 from proconsul.server.operator.status import RaftViews
 from proconsul.server.primary.source import Primary
+from proconsul.server.promotion.tracker import RoleTracker
 from proconsul.server.sessions.endpoints import sessions
 from proconsul.server.writers import Writers
 from proconsul.state.errors import StateError
@@ -101,6 +103,8 @@ class ServerInMemory:
         self.refuses = 0
         self.raft: Any = RaftInMemory()
         context: Any = self
+        self.primary_appeared = Signal()
+        self.roles = RoleTracker(identity, self.store)
         self.primary = Primary(context)
         network: Any = SimpleNamespace(
             gossip=SimpleNamespace(lan=None, wan=None),
@@ -113,7 +117,9 @@ class ServerInMemory:
             "kv": key_value_store(context),
             "sessions": sessions(context),
             "operator": operator(context, self.raft, views, network),
-            "federation": federation_states(context, SimpleNamespace(replicator=None)),  # type: ignore[arg-type]
+            "federation": federation_states(
+                context, SimpleNamespace(replicator=SimpleNamespace(run=None))
+            ),  # type: ignore[arg-type]
         }
         self.table = EndpointTable(
             endpoint for subsystem in self.subsystems.values() for endpoint in subsystem.endpoints

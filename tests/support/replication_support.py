@@ -88,7 +88,8 @@ class Datacenter(ServerInMemory):
         for subsystem in self._subsystems:
             if subsystem.prepare:
                 await subsystem.prepare()
-        self._tasks = [asyncio.ensure_future(loop.run()) for loop in self.loops.values()]
+        if not self.config.identity.is_primary:
+            self._tasks = [asyncio.ensure_future(loop.run()) for loop in self.loops.values()]
 
     async def stop(self) -> None:
         tasks, self._tasks = self._tasks, []

@@ -122,6 +122,7 @@ class RemoteRows:
     ) -> None:
         """With `may_be_disabled`, believe servers that say that ACLs are off. Client agents do."""
         self._settings, self._env = settings, environment
+        self.acl_datacenter = self._env.acl_datacenter
         self._may_be_disabled, self._disabled_until = may_be_disabled, 0.0
         now = environment.monotonic
         self.tokens: RowCache[ACLToken] = RowCache("token", settings.token_ttl_s, TOKENS_MAX, now)
@@ -190,7 +191,7 @@ class RemoteRows:
 
     async def _read_token(self, secret: str, min_index: int = 0) -> Any:
         request = ACLTokenGetRequest(
-            datacenter=self._env.acl_datacenter,
+            datacenter=self.acl_datacenter,
             token_id=secret,
             token_id_type=ID_SECRET,
             token=secret,
@@ -266,7 +267,7 @@ class RemoteRows:
         self, cache: RowCache[T], secret: str, ids: list[str], old: dict[str, T | None]
     ) -> list[T]:
         options: dict[str, Any] = {
-            "datacenter": self._env.acl_datacenter,
+            "datacenter": self.acl_datacenter,
             "token": secret,
             "allow_stale": True,
         }

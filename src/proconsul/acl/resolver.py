@@ -143,6 +143,12 @@ class TokenResolver:
         self._remote.forget(noun, row_id)
         self._forget_all()
 
+    def use(self, source: TokenSource, acl_datacenter: str) -> None:
+        """Changes where rows are looked up, after a promotion. `source` must read the same state."""
+        self._source, self._remote.acl_datacenter = source, acl_datacenter
+        self._rows = TokenRows(source, self._remote, self._env)
+        self._forget_all()
+
     async def watch_remote_rows(self) -> None:
         """Expires the rows that were cached from other servers whenever they change, until cancelled."""
         while True:

@@ -33,6 +33,7 @@ from proconsul.app.readiness import wait_alone, wait_for_cluster
 from proconsul.app.secure_ports import SecurePorts
 from proconsul.app.telemetry import metric_names, pushes
 from proconsul.app.xds import serve_xds
+from proconsul.cluster.identity import Identity
 from proconsul.config.load import load_config
 from proconsul.config.model import AgentConfig
 from proconsul.config.reload import reloadable
@@ -109,7 +110,9 @@ class _Process:
         config = self._config
         self._tokens.load(build.agent_tokens(config), self._tokens.read())
         settings = build.agent_settings(config)
-        agent = Agent(settings, self._metrics, self._core(), self._tokens, self._reload)
+        agent = Agent(
+            settings, self._metrics, self._core(settings.identity), self._tokens, self._reload
+        )
         self._agent = agent
         self._handle_signals()
         try:
@@ -141,16 +144,17 @@ class _Process:
 
     # -- composition -----------------------------------------------------------------------
 
-    def _core(self) -> AgentCore:
+    def _core(self, identity: Identity) -> AgentCore:
         config, metrics = self._config, self._metrics
         limit = CallLimit(metrics, config.limits.rpc_rate, config.limits.rpc_max_burst)
         if not config.server:
-            return ClientCore(build.client_config(config), build.tls_config(config), metrics, limit)
+            client = replace(build.client_config(config), identity=identity)
+            return ClientCore(client, build.tls_config(config), metrics, limit)
         # Clients do not load this, since it is most of the program and there are many of them.
         from proconsul.agent.server_core import ServerCore
 
         settings = build.server_config(config, lambda: self._tokens.replication)
-        return ServerCore(settings, metrics, limit, self._core_failed)
+        return ServerCore(replace(settings, identity=identity), metrics, limit, self._core_failed)
 
     def _core_failed(self, error: Exception) -> None:
         """The disk or the state machine failed. A server that went on would diverge from the others."""

@@ -8,6 +8,8 @@ import ssl
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from proconsul.agent.agent import Agent
 from proconsul.app.secure_ports import SecurePorts
 from proconsul.config.model import AgentConfig, ListenAddress
@@ -32,7 +34,10 @@ class HttpInterface:
     ) -> None:
         """Watches run in `scope`."""
         self._config, self._secure = config, secure
-        settings = http_config(config, lambda: agent.tokens.default)
+        settings = replace(
+            http_config(config, lambda: agent.tokens.default),
+            primary_datacenter=lambda: agent.settings.identity.primary_datacenter,
+        )
         api = build_api(agent, settings, *_console_routes(config))
         self._api, self._scope = api, scope
         self._watches: Watches | None = None
@@ -133,7 +138,7 @@ def http_config(config: AgentConfig, default_token: Callable[[], str]) -> HttpAp
         acls_enabled=config.acl.enabled,
         down_policy=config.acl.down_policy,
         default_policy_allows=config.acl.default_policy != "deny",
-        primary_datacenter=config.primary_datacenter,
+        primary_datacenter=lambda: config.primary_datacenter,
         coordinates_disabled=config.disable_coordinates,
         dns_domains=tuple(name for name in (config.dns.domain, config.dns.alt_domain) if name),
         wan_join_disabled=config.federates_through_gateways,

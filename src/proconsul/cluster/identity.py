@@ -7,13 +7,14 @@ from msgspec import Struct
 from proconsul.util import defaults
 
 
-class Identity(Struct, frozen=True):
-    """This agent's identity, as in its tags and catalog entries."""
+class Identity(Struct):
+    """This agent's identity, as in its tags and catalog entries. All parts of an agent share one."""
 
     node_name: str
     node_id: str
     datacenter: str
     primary_datacenter: str
+    """The only field that changes: a promotion overrides the configuration (ADR 22). Do not copy it."""
     domain: str = defaults.DOMAIN
     build: str = "1.8.7"
     acls_enabled: bool = False

@@ -164,6 +164,7 @@ class Forwarder:
     ) -> None:
         self._token_watches = token_watches or TokenWatches(server.resolve_token_later)
         self._config, self._server, self._table = config, server, table
+        self.primary_datacenter = config.primary_datacenter
         self._metrics, self._rng = metrics, rng
         self._cross_dc = CrossDatacenter(server, metrics)
         self._encoder = Encoder(CACHE_S)
@@ -309,7 +310,7 @@ class Forwarder:
         """Returns the request with the endpoint's changes; the same object if there are none."""
         if endpoint.prepare is not None:
             request = endpoint.prepare(request)
-        primary = self._config.primary_datacenter
+        primary = self.primary_datacenter
         if endpoint.method.route is Routing.PRIMARY and request.datacenter != primary:
             return msgspec.structs.replace(request, datacenter=primary)
         return request

@@ -27,6 +27,7 @@ from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesInFlight, rows_of
 from proconsul.server.primary.source import Primary
+from proconsul.server.promotion.tracker import RoleTracker
 from proconsul.server.writers import Writers
 from proconsul.state.errors import StateError
 from proconsul.util.errors import WireError
@@ -83,6 +84,7 @@ class ServerContext:
         self.blocking_limits = BlockingLimits(config.default_query_s, config.max_query_s)
         self.primary_appeared = Signal()
         """Fires when the primary datacenter can be reached again. Retry immediately then."""
+        self.roles = RoleTracker(config.identity, store)
         self.primary = Primary(self)
         """The source of replication in a secondary datacenter."""
         self.call = call

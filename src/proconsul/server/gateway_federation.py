@@ -108,6 +108,15 @@ class Federation:
         )
         _ = scope.supervise("primary-gateways", self.refresher.run)
 
+    def primary_changed(self) -> None:
+        """Makes the locator lead to the new primary."""
+        store = self._context.store
+        self.locator.primary = self._context.config.identity.primary_datacenter
+        self.locator.replication_succeeded()  # the failures were those of the former primary
+        self.locator.update(
+            store.federation.all().value, store.catalog.mesh_gateways().value or None
+        )
+
     def _way_changed(self, connections: ConnectionPool) -> None:
         """Closes the first connections to the primary as soon as this datacenter's own gateways are known."""
         normal, identity = self.locator.in_normal_state, self._context.config.identity

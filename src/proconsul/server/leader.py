@@ -57,9 +57,10 @@ class LeaderRoutines:
         except ProconsulError as error:
             log.warning("failed to broadcast new leader event: %s", error)
         await self._prepare()
+        is_primary = self._context.config.identity.is_primary
         async with TaskScope("leader") as scope:
             for subsystem in self._subsystems:
-                for routine, work in subsystem.leader_routines.items():
+                for routine, work in subsystem.routines(is_primary=is_primary).items():
                     _ = scope.supervise(routine, work)
             self.establish(established=True)
             try:
@@ -81,8 +82,10 @@ class LeaderRoutines:
             try:
                 with timed(self._context.metrics, "consul.leader.barrier"):
                     await self._raft.barrier(asyncio.get_running_loop().time() + BARRIER_S)
-                if not self.is_over:
-                    self._readiness.became_whole()
+                self._context.roles.refresh()  # a promotion in the log replaces these routines
+                if self.is_over:
+                    await asyncio.Future()  # the cancellation is pending
+                self._readiness.became_whole()
                 for subsystem in self._subsystems:
                     if subsystem.prepare is not None:
                         await subsystem.prepare()
@@ -136,6 +139,12 @@ class ServerLeadership:
                 self._task.cancel()
                 self._task = None
 
+    def restart(self) -> None:
+        """Starts the routines again if this server leads, because a datacenter was promoted."""
+        if self._task is not None and not self._ended:
+            self._readiness.establish(established=False)
+            self._start_leader_routines()
+
     def members_changed(self, event: MemberEvent) -> None:
         """Gossip calls this when members of the LAN pool joined, failed, left, or were reaped."""
         if self.leader_routines is not None:
@@ -147,12 +156,18 @@ class ServerLeadership:
     def _start_leader_routines(self) -> None:
         if self.leader_routines is not None:
             self.leader_routines.is_over = True
+        if self._task is not None:
+            self._task.cancel()
         self._readiness.is_whole = False
         self.leader_routines = self._new_routines()
-        self._task = self._scope.spawn("leader", self._lead(self.leader_routines))
+        self._task = self._scope.spawn("leader", self._lead(self.leader_routines, self._task))
 
-    async def _lead(self, leader_routines: LeaderRoutines) -> None:
+    async def _lead(
+        self, leader_routines: LeaderRoutines, previous: asyncio.Future[None] | None
+    ) -> None:
         await self._begun.wait()
+        if previous is not None:
+            await asyncio.wait([previous])
         while self.leader_routines is leader_routines:
             try:
                 await leader_routines.run()
@@ -194,10 +209,9 @@ class ServerLeadership:
         finally:  # also if the caller is cancelled: a leader must have its routines
             if self.leader_routines is leader_routines and not self._ended:
                 self._start_leader_routines()
-        mine = self.leader_routines
-        if mine is None or mine is leader_routines:
+        if self.leader_routines in (None, leader_routines):
             raise LeadershipLost
         while not self._readiness.is_established:
-            if self.leader_routines is not mine:
+            if self.leader_routines is None:
                 raise LeadershipLost
             await asyncio.sleep(REASSERT_POLL_S)

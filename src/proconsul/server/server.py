@@ -31,7 +31,7 @@ from proconsul.runtime.loops import LoopThread
 from proconsul.runtime.scheduler import start_steps
 from proconsul.runtime.scope import TaskScope
 from proconsul.server import departure
-from proconsul.server.acl.source import resolver
+from proconsul.server.acl.source import resolver, store_source
 from proconsul.server.bootstrap import Bootstrapper
 from proconsul.server.config import ServerConfig
 from proconsul.server.context import ServerContext
@@ -127,6 +127,7 @@ class Server:
         )
         self._forwarder = self._make_forwarder()
         self.try_call, self.still_holds = self._forwarder.try_call, self._forwarder.still_holds
+        self.context.roles.on_promotion = self._primary_changed
         self.port = ServerPort(
             self.context,
             self._protocols,
@@ -215,6 +216,7 @@ class Server:
             me = RaftPeer(Suffrage.VOTER, config.identity.node_id, host_port(config.rpc_advertise))
             await self.raft.bootstrap([me])
         await self.network.start(self._scope, self.port.limiter)
+        _ = self._scope.supervise("roles", self.context.roles.follow_log)
         _ = self._scope.supervise("metrics", self._measure)
         for subsystem in self.subsystems:
             for name, loop in subsystem.loops.items():
@@ -258,6 +260,13 @@ class Server:
             self.readiness.leader_appeared()
             log.info("New leader elected: id=%s address=%s", server_id, address)
             self.network.gossip.look_for_missing()
+
+    def _primary_changed(self) -> None:
+        primary = self._forwarder.primary_datacenter = self.config.identity.primary_datacenter
+        self.acl.use(store_source(self.context), primary)
+        if self.federation is not None:
+            self.federation.primary_changed()
+        self.leadership.restart()
 
     def _became_whole(self) -> None:
         self._forwarder.leader_changed()

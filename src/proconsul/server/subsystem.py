@@ -24,4 +24,14 @@ class Subsystem(Struct, frozen=True):
     loops: Mapping[str, Work] = field(default_factory=dict)
     """The loops that run on every server."""
     replicators: Mapping[str, Replicator] = field(default_factory=dict)
-    """The replicators among the routines, by the kind of data that reports show."""
+    """The replicators among the routines, by the kind of data that reports show. They run only in a
+    secondary, but exist in the primary too, since it may become one."""
+    primary_routines: Mapping[str, Work] = field(default_factory=dict)
+    """Further leader routines, while this datacenter is the primary."""
+    secondary_routines: Mapping[str, Work] = field(default_factory=dict)
+    """Further leader routines, while it is a secondary."""
+
+    def routines(self, *, is_primary: bool) -> dict[str, Work]:
+        """Returns all routines of a leader. After a promotion, it runs `prepare` and starts them again."""
+        of_role = self.primary_routines if is_primary else self.secondary_routines
+        return {**self.leader_routines, **of_role}

@@ -115,7 +115,9 @@ def test_old_tokens_with_long_rules_are_upgraded_in_small_commands(
             acl = ACL(id=str(uuid.uuid4()), type=t.TYPE_CLIENT, rules="#" * 100_000)
             await apply(MessageType.ACL, r.ACLRequest(op="set", acl=acl))
         acls.server.apply = measured
-        upgrading = asyncio.ensure_future(leader.leader_routines(acls.system)["acl-upgrade"]())
+        upgrading = asyncio.ensure_future(
+            leader.leader_routines(acls.system, is_primary=True)["acl-upgrade"]()
+        )
         while acls.system.rows.tokens_to_upgrade(1).value:  # noqa: ASYNC110
             await asyncio.sleep(0.001)
         upgrading.cancel()

@@ -71,7 +71,7 @@ def _datacenters(api: HttpApi, req: ApiRequest) -> Response:
     Like the list of all datacenters, it needs no token.
     """
     own = api.config.datacenter
-    primary = api.config.primary_datacenter or own
+    primary = api.config.primary_datacenter() or own
     return api.json(req, {"Datacenter": own, "PrimaryDatacenter": primary})
 
 

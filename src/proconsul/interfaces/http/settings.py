@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from ipaddress import IPv4Network, IPv6Network
 from typing import Any
 
@@ -34,8 +34,8 @@ class HttpApiConfig(Struct, frozen=True):
     default_policy_allows: bool = True
     """`acl.default_policy`, which every response tells the client."""
     down_policy: str = defaults.ACL_DOWN_POLICY
-    primary_datacenter: str = ""
-    """The datacenter that stores legacy tokens."""
+    primary_datacenter: Callable[[], str] = lambda: ""
+    """Returns the current primary."""
     coordinates_disabled: bool = False
     dns_domains: tuple[str, ...] = ("consul.",)
     """The domains of DNS: `domain` and `alt_domain`."""

@@ -39,7 +39,8 @@ def access_control(context: ServerContext, resolver: TokenResolver) -> Subsystem
     return Subsystem(
         endpoints(system),
         partial(leader.initialize, system),
-        leader.leader_routines(system),
+        primary_routines=leader.leader_routines(system, is_primary=True),
+        secondary_routines=leader.leader_routines(system, is_primary=False),
         loops={"acl-cache": resolver.watch_remote_rows, "token-watches": resolver.watches.run},
         replicators=system.replication.by_kind if system.replication is not None else {},
     )

@@ -52,17 +52,17 @@ async def initialize(system: AclSystem) -> None:
     await _ensure_anonymous(system)
 
 
-def leader_routines(system: AclSystem) -> dict[str, Work]:
-    """The loops of the leader, by their names."""
+def leader_routines(system: AclSystem, *, is_primary: bool) -> dict[str, Work]:
+    """The loops of the leader in the primary or in a secondary, by their names."""
     loops: dict[str, Work] = {}
     if not system.settings.enabled:
         return loops
-    if system.is_primary:
+    if is_primary:
         loops["acl-upgrade"] = lambda: _upgrade_forever(system)
     elif system.replication is not None:
         for noun, loop in system.replication.loops.items():
             loops[f"acl-{noun}-replication"] = partial(_replicate, noun, loop)
-    if system.is_primary or system.settings.token_replication:
+    if is_primary or system.settings.token_replication:
         loops["acl-reaping"] = lambda: _reap_forever(system)
     return loops
 

@@ -131,7 +131,7 @@ class Legacy:
         self, _request: DCSpecificRequest, _call: Call
     ) -> r.ACLReplicationStatus:
         """Needs no permissions, since health checks ask it."""
-        replication = self._system.replication
+        replication = None if self._system.is_primary else self._system.replication
         return r.ACLReplicationStatus() if replication is None else replication.status()
 
 

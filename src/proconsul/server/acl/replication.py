@@ -160,7 +160,7 @@ class AclReplication:
         wall: Callable[[], float] = time.time,
         limits: RateLimits = RATE_LIMITS,
     ) -> None:
-        self._primary_datacenter = context.config.identity.primary_datacenter
+        self._identity = context.config.identity
         self._with_tokens = context.config.acl.token_replication
         kinds: list[ReplicatedKind] = [ReplicatedPolicies(context), ReplicatedRoles(context)]
         if self._with_tokens:
@@ -186,7 +186,7 @@ class AclReplication:
         return ACLReplicationStatus(
             enabled=True,
             running=any(status.running for status in of.values()),
-            source_datacenter=self._primary_datacenter,
+            source_datacenter=self._identity.primary_datacenter,
             replication_type="tokens" if self._with_tokens else "policies",
             replicated_index=of["policy"].committed_index,
             replicated_role_index=of["role"].committed_index,

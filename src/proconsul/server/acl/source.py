@@ -58,12 +58,18 @@ class StoreSource:
         return self._is_primary or self._store.acl.was_written(table)
 
 
+def store_source(context: ServerContext) -> StoreSource:
+    """Returns the source for the current role of this datacenter."""
+    is_primary = context.config.identity.is_primary
+    return StoreSource(context.store, context.config.acl, context.unix_ns, is_primary=is_primary)
+
+
 def resolver(context: ServerContext) -> TokenResolver:
     """The resolver of a server."""
     identity, settings = context.config.identity, context.config.acl
     return TokenResolver(
         settings,
-        StoreSource(context.store, settings, context.unix_ns, is_primary=identity.is_primary),
+        store_source(context),
         Environment(
             identity.datacenter,
             identity.primary_datacenter,

@@ -49,11 +49,15 @@ class AclSystem:
         self.context, self.resolver = context, resolver
         self.settings = context.config.acl
         self.rows = context.store.acl
-        identity = context.config.identity
-        self.is_primary, self.primary_datacenter = identity.is_primary, identity.primary_datacenter
-        self.replication = (
-            AclReplication(context) if self.settings.enabled and not self.is_primary else None
-        )
+        self.replication = AclReplication(context) if self.settings.enabled else None
+
+    @property
+    def is_primary(self) -> bool:
+        return self.context.config.identity.is_primary
+
+    @property
+    def primary_datacenter(self) -> str:
+        return self.context.config.identity.primary_datacenter
 
     @property
     def keeps_tokens(self) -> bool:

@@ -263,6 +263,6 @@ def config_entries(context: ServerContext) -> Subsystem:
             ),
         ],
         prepare=partial(bootstrap_config_entries, context),
-        leader_routines={"config-entry-replication": copying.run} if copying is not None else {},
-        replicators={"config-entries": copying} if copying is not None else {},
+        secondary_routines={"config-entry-replication": copying.run},
+        replicators={"config-entries": copying},
     )

@@ -34,10 +34,8 @@ _KINDS_OF_LATER_CONSUL = (
 """We ask for these too, so that we can report those that are missing here."""
 
 
-def replicator(context: ServerContext) -> Replicator | None:
-    """Returns the loop for the leader of a secondary datacenter; None in the primary."""
-    if context.config.identity.is_primary:
-        return None
+def replicator(context: ServerContext) -> Replicator:
+    """Returns the loop for the leader of a secondary datacenter."""
     replica = ConfigEntryReplica(context)
     return Replicator(
         "config_entry", replica, context.primary.source("service"), context.metrics, time.time

@@ -89,20 +89,23 @@ def federation_states(context: ServerContext, port: FederationPort) -> Subsystem
     """All of `FederationState`. The leader publishes its datacenter's gateways."""
     states, config = FederationStateEndpoints(context), context.config
     leader_routines: dict[str, Work] = {}
-    if port.replicator is not None:
-        leader_routines["federation-state-replication"] = port.replicator.run
+    primary_routines: dict[str, Work] = {}
     if config.federation_anti_entropy:
         publishing = FederationStateAntiEntropy(port, context.unix_ns)
         leader_routines["federation-state-anti-entropy"] = publishing.run
-        if config.identity.is_primary:
-            leader_routines["federation-state-pruning"] = lambda: prune_forever(
-                port, config.federation_prune_s
-            )
+        primary_routines["federation-state-pruning"] = lambda: prune_forever(
+            port, config.federation_prune_s
+        )
     endpoints = [
         Endpoint(methods.FEDERATION_STATE_APPLY, Cost.WRITE, states.apply),
         Endpoint(methods.FEDERATION_STATE_GET, Cost.POINT, states.get),
         Endpoint(methods.FEDERATION_STATE_LIST, Cost.ROWS, states.list),
         Endpoint(methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, Cost.ROWS, states.list_mesh_gateways),
     ]
-    replicators = {"federation-states": port.replicator} if port.replicator is not None else {}
-    return Subsystem(endpoints, leader_routines=leader_routines, replicators=replicators)
+    return Subsystem(
+        endpoints,
+        leader_routines=leader_routines,
+        primary_routines=primary_routines,
+        secondary_routines={"federation-state-replication": port.replicator.run},
+        replicators={"federation-states": port.replicator},
+    )

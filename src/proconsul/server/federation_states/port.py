@@ -54,7 +54,7 @@ class FederationPort:
         self.dialer, self._federation = network.dialer, network.federation
         locator = self.locator = network.federation.locator if network.federation else None
         identity = context.config.identity
-        self.datacenter, self.primary_datacenter = identity.datacenter, identity.primary_datacenter
+        self.datacenter = identity.datacenter
         self.node, self.domain = identity.node_name, identity.domain
         self.connect: TlsConnect | None = None
         if locator is not None and tls is not None:
@@ -64,14 +64,14 @@ class FederationPort:
         self._report = SingleFlight.of_task(
             "federation-status", self._gather, context.spawn, fresh_s=0.0
         )
-        self.replicator = (
-            None
-            if identity.is_primary
-            else federation_state_replicator(self, locator, context.metrics, time.time)
-        )
-        """Copies the lists of all datacenters from the primary; None in the primary itself."""
+        self.replicator = federation_state_replicator(self, locator, context.metrics, time.time)
+        """Copies the lists of all datacenters from the primary."""
 
     # -- both ports ------------------------------------------------------------------------
+
+    @property
+    def primary_datacenter(self) -> str:
+        return self._context.config.identity.primary_datacenter
 
     @property
     def primary_appeared(self) -> Signal:
@@ -137,7 +137,7 @@ class FederationPort:
 
     @property
     def replication(self) -> ReplicationStatus | None:
-        return self.replicator.status if self.replicator is not None else None
+        return None if self._context.config.identity.is_primary else self.replicator.status
 
     @property
     def has_replication_token(self) -> bool:

@@ -233,6 +233,6 @@ def intentions(context: ServerContext) -> Subsystem:
             Endpoint(methods.INTENTION_MATCH, Cost.ROWS, endpoints.match),
             Endpoint(methods.INTENTION_CHECK, Cost.ROWS, endpoints.check),
         ],
-        leader_routines={"intention-replication": copying.run} if copying is not None else {},
+        secondary_routines={"intention-replication": copying.run} if copying is not None else {},
         replicators={"intentions": copying} if copying is not None else {},
     )

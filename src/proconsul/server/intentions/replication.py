@@ -50,7 +50,7 @@ def write_datacenter(context: ServerContext) -> str:
 
 def replicator(context: ServerContext) -> Replicator | None:
     """Returns the loop for the leader of a secondary datacenter; None if intentions are not copied."""
-    if not write_datacenter(context):
+    if not context.config.connect_enabled:
         return None
     replica = IntentionReplica(context)
     return Replicator(

@@ -23,6 +23,8 @@ async def problems(context: ServerContext, replicators: Mapping[str, Replicator]
 
     Failed loops get `RETRY_S` for another round first, so that a repaired fault is not reported.
     """
+    if context.config.identity.is_primary:
+        return {}
     if failed := [loop for loop in replicators.values() if loop.status.problem]:
         context.primary_appeared.fire()
         await gather_in_order(*(loop.round_ended.wait(RETRY_S) for loop in failed))

@@ -110,7 +110,8 @@ def reports(
     async def make_probe_report() -> ServerReport:
         from proconsul.server.reports import documents
 
-        found = await documents.probe_report(port, replicators)
+        running = {} if context.config.identity.is_primary else replicators
+        found = await documents.probe_report(port, running)
         probes = sum(len(row.servers) + len(row.gateways) for row in found.status.datacenters)
         probe_report.fresh_s = max(FRESH_S, probes / PROBES_PER_S_MAX)
         return documents.encoded(found)

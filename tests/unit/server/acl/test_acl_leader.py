@@ -108,7 +108,9 @@ def test_loops_upgrade_and_delete(primary: bool, monkeypatch: pytest.MonkeyPatch
     expected = ["anonymous", "old"] if primary else ["global", "old"]
 
     async def work() -> None:
-        leader_routines = acl_leader.leader_routines(leader.system)
+        leader_routines = acl_leader.leader_routines(
+            leader.system, is_primary=leader.system.is_primary
+        )
         started = [asyncio.ensure_future(loop()) for loop in leader_routines.values()]
         try:
             async with asyncio.timeout(30):

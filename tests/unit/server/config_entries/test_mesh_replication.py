@@ -17,6 +17,7 @@ from proconsul.domain.config_entries.messages import ConfigEntryRequest, Indexed
 from proconsul.domain.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.server.config_entries.bootstrap import bootstrap_config_entries
+from proconsul.server.config_entries.endpoints import config_entries
 from proconsul.server.config_entries.replication import (
     ConfigEntryReplica,
     difference,
@@ -139,7 +140,9 @@ def test_the_primary_is_asked_with_the_replication_token() -> None:
 
 
 def test_only_secondaries_copy() -> None:
-    assert replicator(Secondary(is_primary=True)) is None  # type: ignore[arg-type]
+    subsystem = config_entries(Secondary())  # type: ignore[arg-type]
+    assert subsystem.routines(is_primary=False)
+    assert not subsystem.routines(is_primary=True)
     assert replicator(Secondary()) is not None  # type: ignore[arg-type]
 
 

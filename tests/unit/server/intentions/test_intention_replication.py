@@ -109,7 +109,7 @@ def test_intentions_are_written_where_they_are_copied_from(
 ) -> None:
     server: Any = Secondary(is_primary=primary, connect=connect)
     assert write_datacenter(server) == writes_to
-    assert (replicator(server) is not None) == bool(writes_to)
+    assert (replicator(server) is not None) == server.connect
 
 
 def test_entries_are_rows_until_the_last_server_of_consul_has_gone() -> None:

@@ -98,7 +98,7 @@ def _options(api: HttpApi, req: ApiRequest) -> dict[str, Any]:
 
 
 def _primary(api: HttpApi) -> dict[str, str]:
-    return {"datacenter": api.config.primary_datacenter}
+    return {"datacenter": api.config.primary_datacenter()}
 
 
 async def agent_token(api: HttpApi, req: ApiRequest) -> Response:

@@ -1,0 +1,84 @@
+"""The roles of a federation's datacenters: which one is the primary, and which were removed (ADR 22).
+
+Every datacenter has a copy. `Roles.merged` is commutative, associative and idempotent, so the copies converge
+in whatever order they meet (a state-based CRDT; Shapiro et al., 2011).
+"""
+
+from __future__ import annotations
+
+from msgspec import Struct, field
+from msgspec.structs import replace
+
+from proconsul.domain.system_metadata import Record
+
+HISTORY_MAX = 64
+
+
+class Promotion(Struct, frozen=True, order=True):
+    """One change of the primary. The greater of two wins: the higher epoch, and then the later one."""
+
+    epoch: int = 0
+    at_ns: int = 0
+    primary: str = ""
+    previous: str = ""
+    forced: bool = False
+    index: int = 0
+    """If forced: the new primary's Raft index at that time."""
+    replicated: tuple[tuple[str, int], ...] = ()
+    """If forced: the previous primary's index up to which each kind had been copied, where it was known."""
+
+
+class Roles(Struct, frozen=True):
+    """The default is a federation that is as its configuration files describe it."""
+
+    history: tuple[Promotion, ...] = ()
+    """The promotions that led to the current primary, the newest first."""
+    primaries: tuple[str, ...] = ()
+    """All datacenters that are or were the primary, sorted."""
+    removals: dict[str, int] = field(default_factory=dict)
+    """How often each datacenter was removed or admitted again. It is removed while the count is odd."""
+
+    @property
+    def latest(self) -> Promotion:
+        """The promotion in force. Its epoch is 0 if there never was one."""
+        return self.history[0] if self.history else Promotion()
+
+    @property
+    def removed(self) -> frozenset[str]:
+        return frozenset(name for name, count in self.removals.items() if count % 2)
+
+    def primary(self, configured: str) -> str:
+        """Returns the primary for a server whose `primary_datacenter` is `configured`.
+
+        The name of a former primary is outdated. Any other name was set by hand since, and is obeyed.
+        """
+        return self.latest.primary if self.history and configured in self.primaries else configured
+
+    def promoted(self, promotion: Promotion) -> Roles:
+        """Returns the roles after a promotion."""
+        history = (promotion, *self.history)[:HISTORY_MAX]
+        return self.merged(Roles(history, (promotion.primary, promotion.previous)))
+
+    def with_removal(self, datacenter: str, *, removed: bool) -> Roles:
+        """Returns the roles after a datacenter was removed, or admitted again."""
+        if removed == (datacenter in self.removed):
+            return self
+        count = self.removals.get(datacenter, 0) + 1
+        return replace(self, removals=dict(sorted({**self.removals, datacenter: count}.items())))
+
+    def merged(self, other: Roles) -> Roles:
+        """Returns what follows from both copies."""
+        return Roles(
+            max(self.history, other.history),
+            tuple(sorted({*self.primaries, *other.primaries})),
+            dict(sorted([*self.removals.items(), *other.removals.items()])),
+        )
+
+    def is_lossless_since(self, known: Promotion) -> bool:
+        """Returns True if only planned promotions lead from `known` to the current primary."""
+        later = [promotion for promotion in self.history if promotion.epoch > known.epoch]
+        is_ancestor = known in self.history if known.epoch else len(later) == self.latest.epoch
+        return is_ancestor and not any(promotion.forced for promotion in later)
+
+
+ROLES = Record("roles", Roles)
