@@ -109,6 +109,6 @@ def _compare(hop: Hop, ours: _Authority, theirs: _Authority, now: datetime) -> H
         elif now < side.signer.not_before + BACKDATE + timedelta(seconds=SPREAD_S) and any(
             not root.active and root.id not in accepted for root in side.trusted.roots or ()
         ):
-            reason = f"Proxies in {side.datacenter} may still have certificates that {peer.datacenter} refuses."
+            reason = f"Proxies in {side.datacenter} may still have leaves that {peer.datacenter} refuses."
             verdict = hop.unknown("roots-differ", reason, f"Ask again in {SPREAD_S:.0f} seconds.")
     return verdict

@@ -79,7 +79,7 @@ class CertificateAuthority:
         return root
 
     def signer(self) -> ca.CAConsulProviderState | None:
-        """Returns the state whose key signs leaves. Of several, the active root's `SigningKeyID` selects one."""
+        """Returns the state whose key signs leaves. The active root's `SigningKeyID` selects it."""
         connect = self.context.store.connect
         states, root = connect.signing_states(), connect.active_root().value
         if root is None or len(states) < 2:

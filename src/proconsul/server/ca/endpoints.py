@@ -153,22 +153,25 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
     ]
     if not context.config.connect_enabled:
         return Subsystem(endpoints)
-    leader_routines: dict[str, Work] = {"ca-pruning": authority.prune_forever}
-    replicators = {}
-    finish = partial(sign_with_root, authority)
-    if not authority.is_primary:
-        secondary = SecondaryCa(authority)
-        replicators["ca-roots"] = secondary.replicator
-        leader_routines |= {"ca": secondary.follow, "ca-renewal": secondary.renew_forever}
-        finish = secondary.finish_handover
-    leader_routines["ca-handover"] = partial(hand_over_forever, authority, finish)
+    secondary, hand_over = SecondaryCa(authority), partial(hand_over_forever, authority)
+
+    async def prepare() -> None:
+        if authority.is_primary:
+            await authority.initialize_primary()
+
     loops: dict[str, Work] = {}
     if context.config.auto_encrypt and tls is not None:
         loops["auto-encrypt"] = partial(trust_mesh_roots, context.store, tls)
     return Subsystem(
         endpoints,
-        prepare=authority.initialize_primary if authority.is_primary else None,
-        leader_routines=leader_routines,
+        prepare=prepare,
+        leader_routines={"ca-pruning": authority.prune_forever},
+        primary_routines={"ca-handover": partial(hand_over, partial(sign_with_root, authority))},
+        secondary_routines={
+            "ca": secondary.follow,
+            "ca-renewal": secondary.renew_forever,
+            "ca-handover": partial(hand_over, secondary.finish_handover),
+        },
         loops=loops,
-        replicators=replicators,
+        replicators={"ca-roots": secondary.replicator},
     )

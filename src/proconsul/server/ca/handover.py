@@ -1,8 +1,8 @@
 """Decides when a datacenter begins to sign under a root that its previous root has not cross-signed.
 
-A new primary lacks the old root's key, and a datacenter that joins a federation has an unrelated root. In both
-cases, the previous key signs until the proxies trust the new root (ADR 23). The roots in the state show that
-a handover is pending, so a new leader resumes it.
+A new primary lacks the old root's key, and a datacenter that joins a federation has an unrelated root. In
+both cases, the previous key signs until the proxies trust the new root (ADR 23). The roots in the state show
+that a handover is pending, so a new leader resumes it.
 """
 
 from __future__ import annotations

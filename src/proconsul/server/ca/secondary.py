@@ -46,10 +46,13 @@ class SecondaryCa:
 
     def __init__(self, authority: CertificateAuthority) -> None:
         self._authority, self._context = authority, authority.context
-        self._primary = authority.context.config.identity.primary_datacenter
         self._seen: ca.IndexedCARoots | None = None
         source, metrics = self._context.primary.source(), self._context.metrics
         self.replicator = Replicator("ca_root", self, source, metrics, time.time, RATE_LIMITS)
+
+    @property
+    def _primary(self) -> str:
+        return self._context.config.identity.primary_datacenter
 
     async def follow(self) -> None:
         """Follows the primary's roots, until cancelled."""
