@@ -86,5 +86,6 @@ def test_a_running_datacenter_that_becomes_a_secondary_loses_no_local_call(world
                 "dc2 follows", lambda: mesh.primary.put("/v1/operator/federation/follow-primary")
             )
             mesh.leaves_follow("dc1", "dc2")
+            edit_primary(world, "dc2", primary="dc1")  # connections survive later restarts, too
             mesh.new_sidecar_works("dc1", "dc2")
             mesh.new_sidecar_works("dc2", "dc2")

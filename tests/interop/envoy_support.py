@@ -46,7 +46,9 @@ class HandSource:
         self._changed.set()
         self._changed = asyncio.Event()
 
-    async def watch(self, proxy_id: str, token: str) -> AsyncGenerator[ResourceSet, None]:
+    async def watch(
+        self, proxy_id: str, token: str, _domain: str
+    ) -> AsyncGenerator[ResourceSet, None]:
         if not proxy_id:
             raise UnknownProxyError("no proxy has the empty id")
         self.tokens.append(token)

@@ -9,10 +9,13 @@ from __future__ import annotations
 
 import re
 import zlib
+from collections.abc import Iterable
+from itertools import islice
 
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.server_names import server_name
 
+_TRUST_DOMAIN = re.compile(r"\.(?:internal|query)\.([0-9a-f-]{36}\.consul)$")
 _LABELS = re.compile(r"(?:[!-)+-\-0-~]{1,63}\.)+")
 """Printable ASCII without space, `*` and `/`."""
 UNREACHED_HEADER = "x-proconsul-unreached"
@@ -38,6 +41,13 @@ def service_sni(
     """Returns the name of a service of a datacenter, or of one subset of it."""
     name = f"{service}.{namespace or 'default'}.{datacenter_sni(datacenter, trust_domain)}"
     return (f"{subset}.{name}" if subset else name).lower()
+
+
+def trust_domain_of(clusters: Iterable[str]) -> str:
+    """Returns the trust domain in the first names of clusters, or "" unless there is exactly one."""
+    matches = (_TRUST_DOMAIN.search(name[-253:]) for name in islice(clusters, 100))
+    domains = {match[1] for match in matches if match}
+    return domains.pop() if len(domains) == 1 else ""
 
 
 def is_valid_sni(name: str) -> bool:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from itertools import product
 
 from proconsul.domain.gateways import GatewayService
 from proconsul.envoy import clusters, tls
@@ -54,28 +55,25 @@ def terminating_gateway_resources(
 ) -> ResourceSet:
     """Returns all Envoy resources of a terminating gateway. Equal snapshots give equal bytes."""
     inbounds: dict[str, Inbound] = {}
+    domains = sorted({snapshot.trust.domain, *snapshot.trust.other_domains})
     # Shorter names come first, so that the subset `v1` of `db` is before the service `v1.db`.
     for service in sorted(snapshot.services, key=lambda service: service.leaf.service.count(".")):
         name = service.leaf.service
         assembly.add(name, tls.secrets, snapshot.trust, service.leaf)
-        for subset in sorted(service.subsets):
-            sni = service_sni(name, snapshot.datacenter, snapshot.trust.domain, subset=subset)
+        for domain, subset in product(domains, sorted(service.subsets)):
+            sni = service_sni(name, snapshot.datacenter, domain, subset=subset)
             if sni in inbounds and inbounds[sni].service.lower() != name.lower():
                 assembly.leave_out(name, SHADOWED)
             if sni in inbounds or not is_valid_sni(sni):
                 continue
             assembly.add(sni, _cluster, sni, service, subset, snapshot.is_dns_logical)
-            aliases = [
-                service_sni(name, snapshot.datacenter, domain, subset=subset)
-                for domain in snapshot.trust.other_domains
-            ]
             inbounds[sni] = Inbound(
                 name=f"terminating_gateway_default_{name}_default",
                 service=name,
                 protocol=service.protocol,
                 access=service.access,
                 cluster=sni,
-                server_names=tuple(sorted({sni, *filter(is_valid_sni, aliases)})),
+                server_names=(sni,),
                 connect_attempts=SERVICE_ATTEMPTS_MAX,
                 bytes_max=RESOURCE_BYTES_MAX // len(service.subsets),
             )

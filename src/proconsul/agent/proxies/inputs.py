@@ -33,7 +33,8 @@ class ProxyInputs:
     is set. Queries that it does not ask for any more are stopped.
     """
 
-    def __init__(self, queries: ProxyQueries) -> None:
+    def __init__(self, queries: ProxyQueries, naming_domain: str = "") -> None:
+        self._naming_domain = naming_domain
         self._queries, self._token = queries, ""
         self._listening: dict[QueryKey, ProxyQuery] = {}
         self._used: set[QueryKey] = set()
@@ -47,6 +48,14 @@ class ProxyInputs:
         self.is_token_unknown = False
         """True if a query of the last run failed because its token does not exist."""
         self.changed = asyncio.Event()
+
+    def naming_domain(self, current: str) -> str:
+        """Returns the trust domain for the names of clusters: the first one that this Envoy has seen.
+
+        Renaming a cluster would change the listeners that lead to it, which closes their connections.
+        """
+        self._naming_domain = self._naming_domain or current
+        return self._naming_domain
 
     def compute(self, token: str, computation: Steps[T]) -> Steps[T | None]:
         """Runs a computation that uses `get`. Returns None if it missed a result that is still to come."""

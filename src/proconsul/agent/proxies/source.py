@@ -131,12 +131,14 @@ class ProxySource:
         self._default_token, self._authorizer = default_token, authorizer
         self._shared = SharedParts()
 
-    async def watch(self, proxy_id: str, token: str) -> AsyncGenerator[ResourceSet, None]:
+    async def watch(
+        self, proxy_id: str, token: str, naming_domain: str = ""
+    ) -> AsyncGenerator[ResourceSet, None]:
         """Gives the proxy's resources as soon as all of them are known, and whenever they change.
 
         Raises `UnknownProxyError` or `ProxyDeniedError`, immediately or whenever it becomes true.
         """
-        inputs, assembly = ProxyInputs(self._queries), Assembly(self._shared)
+        inputs, assembly = ProxyInputs(self._queries, naming_domain), Assembly(self._shared)
         unsubscribe = self._state.subscribe(inputs.changed.set)
         last, resources, logged = None, ResourceSet(), set[str]()
         reading = _ReadingToken(proxy_id, token or self._default_token())

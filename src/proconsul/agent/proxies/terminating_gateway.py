@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from proconsul.agent.proxies import fetch
 from proconsul.agent.proxies.environment import ProxyEnvironment
 from proconsul.agent.proxies.inputs import ProxyInputs
@@ -25,6 +27,10 @@ def terminating_gateway_snapshot(
     links = inputs.get(fetch.linked_services, gateway.service, TERMINATING_GATEWAY)
     if trust is None or links is None:
         return None
+    if (first := inputs.naming_domain(trust.domain)) != trust.domain:
+        trust = replace(
+            trust, other_domains=(*trust.other_domains, first)
+        )  # its connections may be open
     timeout_s = Settings(gateway.proxy.config).seconds("connect_timeout_ms") or CONNECT_TIMEOUT_S
     services = []
     for link in links:

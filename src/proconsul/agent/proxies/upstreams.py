@@ -16,7 +16,7 @@ from proconsul.domain.mesh_requests import DiscoveryChainRequest
 from proconsul.domain.mesh_rules import first_gateways, gateway_mode_entries
 from proconsul.domain.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
 from proconsul.envoy.endpoints import ClusterEndpoint
-from proconsul.envoy.names import service_sni
+from proconsul.envoy.names import service_sni, trust_domain_of
 from proconsul.envoy.tls import Trust
 from proconsul.envoy.upstreams import ResolvedUpstream, UpstreamTarget
 
@@ -36,6 +36,7 @@ class Upstreams:
         self._shares_routes = shares_routes
         self._inputs, self._datacenter, self._trust_domain = inputs, datacenter, trust.domain
         self._other_domains = trust.other_domains
+        self._naming_domain = inputs.naming_domain(trust.domain)
         self._owners: dict[str, str] = {}
         """The service that each cluster leads to, by the cluster's name."""
         self._query_overrides: dict[str, DiscoveryChainRequest] = {}
@@ -57,9 +58,14 @@ class Upstreams:
                 fetch.instances, target.service, target.datacenter, target.subset, True
             )
             targets[key] = self._checked_target(target, found)
+            name = target.name
+            if not name.endswith(self._naming_domain) and (domain := trust_domain_of([name])):
+                name = name.removesuffix(domain) + self._naming_domain
             # The service `v1.db` has the name of the subset `v1` of `db`, and must not get its calls.
-            if self._owners.setdefault(target.name, target.service) != target.service:
-                renamed[key] = replace(target, name=f"{target.name}~{target.service}")
+            if self._owners.setdefault(name, target.service) != target.service:
+                name = f"{name}~{target.service}"
+            if name != target.name:
+                renamed[key] = replace(target, name=name)
         if renamed:
             chain = replace(chain, targets={**(chain.targets or {}), **renamed})
         return ResolvedUpstream(chain, targets, wanted.config)
@@ -69,7 +75,7 @@ class Upstreams:
     ) -> ResolvedUpstream:
         """A prepared query becomes a chain with one target, in the datacenter that has answered."""
         name, datacenter = wanted.destination_name, overrides.evaluate_in_datacenter
-        cluster = f"{name}.{DEFAULT_NAMESPACE}.{datacenter}.query.{self._trust_domain}"
+        cluster = f"{name}.{DEFAULT_NAMESPACE}.{datacenter}.query.{self._naming_domain}"
         timeout_ns = overrides.override_connect_timeout_ns or CONNECT_TIMEOUT_NS
         resolver = chains.DiscoveryResolver(
             default=True, connect_timeout_ns=timeout_ns, target=name

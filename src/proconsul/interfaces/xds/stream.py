@@ -18,6 +18,7 @@ import grpc.aio
 from envoy.service.discovery.v3 import discovery_pb2
 
 from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
+from proconsul.envoy.names import trust_domain_of
 from proconsul.envoy.resources import ResourceSet, encode
 from proconsul.interfaces.xds.requests import decode_request
 from proconsul.interfaces.xds.stream_slots import StreamSlots
@@ -48,9 +49,10 @@ FEW_NAMES_BYTES = 256 * 1024
 LARGE_MESSAGE_BYTES = 256 * 1024
 _LOGGED_CHARS_MAX = 4096
 
-ResourceWatch = Callable[[str, str], AsyncGenerator[ResourceSet, None]]
+ResourceWatch = Callable[[str, str, str], AsyncGenerator[ResourceSet, None]]
 """Gives the resources of a proxy, by its id and the token that its Envoy shows, whenever they change.
 
+The third argument is the trust domain in the names of the clusters that Envoy already has, or "".
 The first set must be complete: an Envoy that reconnects after a restart of the agent would take anything
 less for the removal of the rest. Raises `UnknownProxyError` or `ProxyDeniedError`, immediately or later. It
 is closed when the proxy goes away. For the empty id, it only checks the token and raises one of these errors.
@@ -125,7 +127,7 @@ class XdsStream:
         try:
             async with TaskScope(f"xds/{self._proxy_id}") as scope:
                 _ = scope.spawn("requests", self._read(first))
-                _ = scope.spawn("resources", self._follow())
+                _ = scope.spawn("resources", self._follow(trust_domain_of(first.initial_versions)))
                 del first  # it may have megabytes
                 await self._send()
         finally:
@@ -137,7 +139,7 @@ class XdsStream:
     async def _denial(self) -> str | None:
         """Returns why the token may not act for any proxy, or None. Nothing is read from a denied peer."""
         try:
-            async with contextlib.aclosing(self._shared.watch("", self._token())) as watching:
+            async with contextlib.aclosing(self._shared.watch("", self._token(), "")) as watching:
                 await anext(watching, None)
         except ProxyDeniedError as error:
             return str(error)
@@ -202,10 +204,10 @@ class XdsStream:
             ", ".join(refusal.names[:10])[:_LOGGED_CHARS_MAX],
         )
 
-    async def _follow(self) -> None:
+    async def _follow(self, naming_domain: str) -> None:
         """Keeps the target up to date. An error ends the stream, and Envoy comes back later."""
         try:
-            watching = self._shared.watch(self._proxy_id, self._token())
+            watching = self._shared.watch(self._proxy_id, self._token(), naming_domain)
             async with contextlib.aclosing(watching):
                 async for resources in watching:
                     self._subscriptions.update(resources)

@@ -34,7 +34,9 @@ class Source:
         self.closed = 0
         self.token = ""
 
-    async def watch(self, proxy_id: str, token: str) -> AsyncGenerator[ResourceSet, None]:
+    async def watch(
+        self, proxy_id: str, token: str, _domain: str
+    ) -> AsyncGenerator[ResourceSet, None]:
         self.token = token
         if "denied" in {proxy_id, token}:
             raise ProxyDeniedError("permission denied")
