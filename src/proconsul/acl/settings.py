@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import ClassVar
+
+from msgspec import field
 
 from proconsul.util import defaults
 from proconsul.util.section import Section
@@ -14,7 +17,7 @@ TOKEN_LIFE_S_MAX = 24 * 3600.0
 class AclSettings(Section, frozen=True):
     """Durations in seconds. The agent's own tokens are in `agent.tokens`: they may change."""
 
-    hidden: ClassVar = frozenset(["master_token"])
+    hidden: ClassVar = frozenset(["master_token", "initial_tokens"])
 
     enabled: bool = False
     default_policy: str = defaults.ACL_DEFAULT_POLICY
@@ -29,6 +32,8 @@ class AclSettings(Section, frozen=True):
     """Whether a secondary copies the primary's tokens, and may have its own."""
     master_token: str = ""
     """The secret of a token for everything, which the primary's leader makes."""
+    initial_tokens: Mapping[str, str] = field(default_factory=dict)
+    """The secrets of the first server's own tokens by kind, which it creates once."""
     token_life_s_min: float = TOKEN_LIFE_S_MIN
     token_life_s_max: float = TOKEN_LIFE_S_MAX
 

@@ -89,6 +89,7 @@ def acl_settings(config: AgentConfig) -> AclSettings:
         enable_key_list_policy=acl.enable_key_list_policy,
         token_replication=acl.enable_token_replication,
         master_token=acl.tokens.master,
+        initial_tokens=acl.initial_tokens,
     )
 
 

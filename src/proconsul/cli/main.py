@@ -63,6 +63,9 @@ COMMANDS: dict[str, tuple[str, str]] = {
     ),
     "exec": (".exec:EXEC", "Executes a command on Consul nodes"),
     "federation follow-primary": (".federation.follow:COMMAND", "Accepts a rebuilt primary"),
+    "federation invitations": (".federation.invitations:LIST", "Lists the invitations"),
+    "federation invite": (".federation.invitations:INVITE", "Invites machines to a datacenter"),
+    "federation revoke": (".federation.invitations:REVOKE", "Revokes an invitation"),
     "federation matrix": (".federation.matrix:MATRIX", "Shows which datacenter reaches which"),
     "federation test": (".federation.matrix:TEST", "Tests one path hop by hop"),
     "federation status": (

@@ -348,6 +348,7 @@ class Builder:
                 default=get("acl_replication_token") is not None,
             ),
             enable_token_persistence=get("acl.enable_token_persistence", False),
+            initial_tokens=dict(get("acl.initial_tokens", {})),
             tokens=model.AclTokens(
                 default=either("acl.tokens.default", "acl_token"),
                 agent=either("acl.tokens.agent", "acl_agent_token"),

@@ -220,6 +220,7 @@ class AclTokens(Section, frozen=True):
 
 
 class Acl(Section, frozen=True):
+    hidden: ClassVar = frozenset(["initial_tokens"])
     enabled: bool
     default_policy: str
     down_policy: str
@@ -231,6 +232,7 @@ class Acl(Section, frozen=True):
     enable_token_replication: bool
     enable_token_persistence: bool
     tokens: AclTokens
+    initial_tokens: dict[str, str]
 
 
 class Telemetry(Section, frozen=True):

@@ -158,6 +158,7 @@ SECTIONS: dict[str, Spec] = {
         **_keys(_B, "enable_token_persistence msp_disable_bootstrap"),
         **_keys(_D, "policy_ttl role_ttl token_ttl disabled_ttl"),
         **_keys(_S, "down_policy default_policy"),
+        "initial_tokens": _keys(_S, "agent dns replication gateway"),
         "tokens": {
             **_keys(_S, "master replication agent_master default agent"),
             **_keys(_S, "initial_management agent_recovery config_file_service_registration dns"),

@@ -244,6 +244,15 @@ class _Rules:
                 f"Unsupported {name.replace('_policy', '')} ACL policy: {value}",
                 f"Use one of {', '.join(known)}",
             )  # fmt: skip
+        secrets = list(c.acl.initial_tokens.values())
+        self.refuse(
+            len(set(filter(is_uuid, secrets))) != len(secrets), "acl.initial_tokens",
+            "acl.initial_tokens must be different UUIDs", "Create each with uuidgen",
+        )  # fmt: skip
+        self.refuse(
+            bool(secrets) and not (c.server and c.acl.enabled), "acl.initial_tokens",
+            "acl.initial_tokens needs a server with acl.enabled", "Remove it",
+        )  # fmt: skip
         if c.checks.enable_script_checks and not c.acl.enabled and not c.http.allow_write_http_from:
             self.warn(
                 "using enable-script-checks without ACLs and without allow_write_http_from is"

@@ -113,7 +113,21 @@ def token_kinds(roles: Collection[str]) -> list[str]:
     return [AGENT, DNS, *(kind for role, kind in by_role.items() if role in roles)]
 
 
-class LanRequest(QueryOptions, frozen=True, gc=False):
+class Machine(GoStruct, frozen=True, gc=False):
+    """A machine that has been admitted."""
+
+    node: str
+    roles: tuple[str, ...]
+    key_hash: str
+    address: Address
+    accessor_id: str
+    """Of its agent token. The machine holds its name for as long as this token exists."""
+    bootstrap_expect: int
+    predecessors: tuple[str, ...]
+    """The IDs of the dead nodes that had its name."""
+
+
+class SiteRequest(QueryOptions, frozen=True, gc=False):
     """Asks a datacenter about its LAN pool, and whether the name `node` is in use."""
 
     datacenter: str = ""
@@ -128,11 +142,16 @@ class NameHolder(GoStruct, frozen=True, gc=False):
     is_server: bool
 
 
-class LanView(GoStruct, frozen=True, gc=False):
-    """What the leader of a datacenter knows that matters to a new machine."""
+class Site(GoStruct, frozen=True, gc=False):
+    """The datacenter that a machine joins."""
 
+    datacenter: str
+    gossip_keys: tuple[str, ...]
     rpc_addresses: tuple[Address, ...]
     gossip_addresses: tuple[Address, ...]
-    """Like `rpc_addresses`, those of the living servers."""
-    gossip_keys: tuple[str, ...]
+    """Like `rpc_addresses`, those of its servers."""
     holders: tuple[NameHolder, ...]
+    has_started: bool = True
+    """False if it has never had a leader."""
+    problem: str = ""
+    """Why its leader did not answer. The other fields are incomplete then."""

@@ -7,20 +7,25 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import re
 import zlib
 from typing import Self
 
 import msgspec
 from typing_extensions import override
 
-from proconsul.domain.base import GoStruct, Int64
-from proconsul.domain.enrolment import Applicant
+from proconsul.domain.base import GoStruct
+from proconsul.domain.enrolment import ROLES, Applicant, Machine
 from proconsul.domain.errors import DomainError
 from proconsul.domain.options import QueryMeta, WriteRequest
 from proconsul.util.address import Address
 
 LINE_PREFIX = "proconsul1_"
 ID_CHARS = 12
+HOUR_NS = 3600 * 10**9
+USES_MAX = 500
+"""Each use rewrites the record, which lists all uses."""
+SERVERS_MAX, TTL_HOURS_MAX = 9, 720
 OPEN, USED, EXPIRED, REVOKED, VOID = "open", "used", "expired", "revoked", "void"
 
 
@@ -71,20 +76,6 @@ def hash_secret(secret: str) -> str:
     return hashlib.sha256(secret.encode(errors="replace")).hexdigest()
 
 
-class Use(msgspec.Struct, frozen=True):
-    """A machine that an invitation has admitted."""
-
-    node: str
-    roles: tuple[str, ...]
-    key_hash: str
-    address: Address
-    accessor_id: str
-    """Of its agent token. The machine holds its name for as long as this token exists."""
-    bootstrap_expect: int
-    predecessors: tuple[str, ...]
-    """The IDs of the dead nodes that had its name."""
-
-
 class Invitation(msgspec.Struct, frozen=True):
     """An invitation as the primary stores it."""
 
@@ -99,7 +90,7 @@ class Invitation(msgspec.Struct, frozen=True):
     epoch: int
     """Of the primary that created it."""
     is_revoked: bool = False
-    uses: tuple[Use, ...] = ()
+    uses: tuple[Machine, ...] = ()
     """`len(uses) <= uses_max`"""
 
     @property
@@ -122,14 +113,29 @@ class InvitationSummary(GoStruct, frozen=True, gc=False):
 
 
 class InviteRequest(WriteRequest, frozen=True, gc=False):
-    """Creates an invitation to the datacenter `target`. Zero values select the defaults."""
+    """Creates an invitation to the datacenter `target`. Unset fields get their defaults."""
 
     datacenter: str = ""
     target: str = ""
     roles: tuple[str, ...] = ()
-    uses: Int64 = 0
-    servers: Int64 = 0
-    ttl_ns: Int64 = 0
+    uses: int | None = None
+    servers: int | None = None
+    ttl_ns: int | None = None
+
+    def validate(self) -> None:
+        """Raises `DomainError` for a value that no invitation may have."""
+        if not re.fullmatch(r"[a-z0-9_-]{1,63}", self.target):
+            raise DomainError(
+                "the datacenter needs a name of 1 to 63 lower-case letters, digits, - and _"
+            )
+        if not set(self.roles) <= set(ROLES):
+            raise DomainError(f"each role must be one of {', '.join(ROLES)}")
+        if self.uses is not None and not 0 < self.uses <= USES_MAX:
+            raise DomainError(f"the number of uses must be between 1 and {USES_MAX}")
+        if self.servers is not None and not 0 < self.servers <= SERVERS_MAX:
+            raise DomainError(f"the number of servers must be between 1 and {SERVERS_MAX}")
+        if self.ttl_ns is not None and not 0 < self.ttl_ns <= TTL_HOURS_MAX * HOUR_NS:
+            raise DomainError(f"the lifetime must be positive, and at most {TTL_HOURS_MAX}h")
 
 
 class InviteResponse(GoStruct, frozen=True, gc=False):

@@ -158,6 +158,12 @@ class ReceiveBuffer:
             await self._wait()
         return self._chunks[0][0]
 
+    async def peek_bytes(self, count: int) -> bytes:
+        """Returns the first `count` bytes without consuming them; fewer at the end."""
+        while self.size < count and not self.ended:
+            await self._wait()
+        return b"".join(self._chunks)[:count]
+
     async def read(self, limit: int = 65536) -> bytes:
         """Returns at least one byte and at most `limit`; b"" at the end."""
         while not self._chunks:

@@ -203,6 +203,10 @@ class TcpStream(asyncio.BufferedProtocol):
         """Returns the first byte without consuming it; None if the peer has closed."""
         return await self._buffer.peek()
 
+    async def peek_bytes(self, count: int) -> bytes:
+        """Returns `count <= READ_HIGH_WATER` bytes without consuming them; fewer if the peer has closed."""
+        return await self._buffer.peek_bytes(count)
+
     async def read(self, limit: int = 65536) -> bytes:
         return await self._buffer.read(limit)
 

@@ -2,8 +2,8 @@
 
 Follows `handleConn` and `handleNativeTLS` in agent/consul/rpc.go. A first byte above 7 begins a TLS
 ClientHello. This is native TLS: the ALPN name says what the connection is for, and the client
-certificate is always verified. Any other first byte is a type byte. This module also decides which
-certificate may do what: Raft and WAN gossip need a server name in it (`docs/divergence.md`).
+certificate is verified, except for enrolment. Any other first byte is a type byte. This module also decides
+which certificate may do what: Raft and WAN gossip need a server name in it (`docs/divergence.md`).
 
 The port runs on the event loop of Raft and gossip, and their connections stay there. RPC connections
 move to the main loop, which serves requests, as soon as their purpose is known.
@@ -28,6 +28,7 @@ from proconsul.net.tcp_server import TcpServer
 from proconsul.net.tls import TlsStream, server_handshake
 from proconsul.net.tls_config import TlsContexts
 from proconsul.net.tls_errors import TlsError
+from proconsul.rpc import enrolment
 from proconsul.rpc.dialer import TYPE_BYTE_TLS, TYPE_BYTE_TLS_INSECURE, Purpose
 from proconsul.rpc.limits import ConnectionLimiter, SharedLimits
 from proconsul.rpc.yamux.session import Budget, YamuxSession
@@ -77,7 +78,7 @@ class ListenerConfig(Struct, frozen=True):
 class Handlers(Struct, frozen=True):
     """The handlers by purpose. `on_rpc` gets single connections and every multiplexed stream.
 
-    `on_rpc`, `on_snapshot` and `on_insecure_rpc` run on the main loop.
+    `on_rpc`, `on_snapshot`, `on_insecure_rpc` and `on_enrolment` run on the main loop.
     """
 
     on_rpc: StreamHandler
@@ -86,6 +87,7 @@ class Handlers(Struct, frozen=True):
     on_wan_packet: StreamHandler
     on_wan_stream: StreamHandler
     on_insecure_rpc: StreamHandler | None = None
+    on_enrolment: StreamHandler | None = None
 
 
 class RpcListener:
@@ -109,6 +111,7 @@ class RpcListener:
         self.shared = SharedLimits(config.value_bytes_max)
         self._streams = ConnectionLimiter(0)
         """Counts multiplexed streams by the keys of `limiter`, on the main loop."""
+        self._enrolments = enrolment.EnrolmentLimits()
         self._moves = asyncio.Semaphore(MOVES_MAX)
         self._server = TcpServer(self._handle, name="rpc", admit=self._admit)
 
@@ -183,6 +186,12 @@ class RpcListener:
             await self._dispatch_typed(stream, first, connection)
 
     async def _native_tls(self, connection: _Connection, tls: TlsContexts, deadline: float) -> None:
+        if (handler := self._handlers.on_enrolment) is not None:
+            async with asyncio.timeout_at(deadline):
+                is_enrolment = await enrolment.offers_enrolment(connection.tcp)
+            if is_enrolment:
+                await self._enrolment(handler, connection, tls, deadline)
+                return
         context = tls.server(client_certificate=True, alpn=ALPN_NAMES)
         secure = await server_handshake(connection.tcp, context, deadline=deadline, alpn=True)
         async with _established(secure):
@@ -197,6 +206,16 @@ class RpcListener:
             )  # fmt: skip
             if self._is_authorized(secure.peer, purpose):
                 await self._dispatch(secure, purpose, connection)
+
+    async def _enrolment(
+        self, handler: StreamHandler, connection: _Connection, tls: TlsContexts, deadline: float
+    ) -> None:
+        host = connection.tcp.peer.address[0]
+        with self._enrolments.slot(host, is_gateway=host in self.limiter.gateways):
+            context = tls.server(client_certificate=False, alpn=(enrolment.ALPN,))
+            secure = await server_handshake(connection.tcp, context, deadline=deadline, alpn=True)
+            async with _established(secure):
+                await self._on_main_loop(handler, secure, connection)
 
     async def _wrapped_tls(
         self, connection: _Connection, tls: TlsContexts, deadline: float

@@ -10,9 +10,11 @@ from proconsul.domain import autopilot as ap
 from proconsul.domain import catalog as c
 from proconsul.domain import connect as ca
 from proconsul.domain import coordinate as co
+from proconsul.domain import enrolment as en
 from proconsul.domain import federation as f
 from proconsul.domain import gateways as gw
 from proconsul.domain import intention as ixn
+from proconsul.domain import invitations as inv
 from proconsul.domain import kv, txn
 from proconsul.domain import mesh_requests as mr
 from proconsul.domain import operator as op
@@ -258,6 +260,16 @@ CONFIG_ENTRY_LIST_ALL = Method(
 CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG = Method(
     "ConfigEntry.ResolveServiceConfig", mr.ServiceConfigRequest, ce.ServiceConfigResponse
 )
+ENROLMENT_ROOTS = Method("Enrolment.Roots", Empty, str, _HERE)
+ENROLMENT_SITE = Method("Enrolment.Site", en.SiteRequest, en.Site)
+INVITATION_CREATE = _write(
+    "Invitation.Create", inv.InviteRequest, inv.InviteResponse, Routing.PRIMARY
+)
+INVITATION_LIST = Method(
+    "Invitation.List", o.DCSpecificRequest, inv.InvitationList, Routing.PRIMARY
+)
+INVITATION_REDEEM = _write("Invitation.Redeem", inv.RedeemRequest, en.Enrolment, Routing.PRIMARY)
+INVITATION_REVOKE = _write("Invitation.Revoke", inv.RevokeRequest, bool, Routing.PRIMARY)
 INTENTION_APPLY = _write("Intention.Apply", ixn.IntentionRequest, str)
 INTENTION_GET = Method("Intention.Get", mr.IntentionQueryRequest, ixn.IndexedIntentions)
 INTENTION_LIST = Method("Intention.List", o.DCSpecificRequest, ixn.IndexedIntentions)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import TYPE_CHECKING
 
 from proconsul.rpc import insecure
+from proconsul.rpc.enrolment import serve_enrolment
 from proconsul.rpc.listener import Handlers, ListenerConfig, RpcListener
 from proconsul.rpc.server_session import RpcServerSession
 from proconsul.runtime.loops import EventLoop, LoopThread
@@ -57,6 +59,7 @@ class ServerPort:
             on_wan_packet=federation.ingest_packets if federation else _refuse,
             on_wan_stream=federation.ingest_stream if federation else _refuse,
             on_insecure_rpc=self._serve_insecure_rpc,
+            on_enrolment=partial(serve_enrolment, forwarder.dispatch) if config.agent_ca else None,
         )
         self._listener = RpcListener(listener_config, handlers, context.metrics, tls, EventLoop())
         self.limiter = self._listener.limiter

@@ -14,6 +14,7 @@ from proconsul.server.ca.endpoints import certificate_authority
 from proconsul.server.catalog.coordinates import nearest_datacenters
 from proconsul.server.catalog.endpoints import catalog
 from proconsul.server.config_entries.endpoints import config_entries
+from proconsul.server.enrolment.endpoints import enrolment
 from proconsul.server.federation_states.endpoints import federation_states
 from proconsul.server.intentions.endpoints import intentions
 from proconsul.server.kv.endpoints import key_value_store
@@ -37,6 +38,7 @@ def subsystems(server: Server) -> list[Subsystem]:
         operator(context, server.raft, server.views, network),
         certificate_authority(context, server.tls),
         agent_ca(context),
+        enrolment(context, server.raft, server.lan, network.router, server.tls),
         config_entries(context),
         intentions(context),
         catalog(context, wan, datacenters),

@@ -14,6 +14,7 @@ from proconsul.interfaces.http import (
     federation,
     health,
     intentions,
+    invitations,
     kv,
     operator,
     ops,
@@ -147,6 +148,9 @@ def routes() -> dict[str, Route]:
         ("/v1/operator/keyring", EVERYBODY, ops.KEYRING_METHODS, ops.keyring),
         ("/v1/operator/raft/configuration", POINT, GET, operator.raft_configuration),
         ("/v1/operator/raft/peer", WRITE, ("DELETE",), operator.raft_peer),
+        ("/v1/operator/federation/invitation", WRITE, PUT, invitations.create),
+        ("/v1/operator/federation/invitation/", WRITE, ("DELETE",), invitations.revoke),
+        ("/v1/operator/federation/invitations", ROWS, GET, invitations.list_all),
         ("/v1/operator/federation/follow-primary", WRITE, PUT, federation.follow_primary),
         ("/v1/operator/raft/transfer-leader", WRITE, POST, operator.transfer_leader),
         (

@@ -1,0 +1,130 @@
+"""`federation invite`, `federation invitations` and `federation revoke`."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Any
+
+from proconsul.cli.command import CLIENT_FLAGS, Command, connect, err, out
+from proconsul.cli.errors import UsageError, error_prefix
+from proconsul.cli.reports import table
+from proconsul.config.goflags import (
+    FlagError,
+    Parsed,
+    bool_flag,
+    parse,
+    string_flag,
+    strings_flag,
+    uint_flag,
+)
+
+_PATH = "/v1/operator/federation/invitation"
+
+
+def _argument(command: Command, parsed: Parsed, what: str) -> str:
+    """Returns the only argument, and adds the options that follow it to `parsed`."""
+    try:
+        trailing = parse(command.flags, parsed.args[1:])
+    except FlagError as error:
+        raise UsageError(str(error)) from None
+    if not parsed.args or trailing.args:
+        raise UsageError(f"Name exactly one {what}")
+    if trailing.given.keys() & parsed.given.keys():
+        raise UsageError(f"Put the options either before or after the {what}")
+    parsed.given.update(trailing.given)
+    return parsed.args[0]
+
+
+def _invite(parsed: Parsed) -> int:
+    datacenter = _argument(INVITE, parsed, "datacenter")
+    body = {
+        "Datacenter": datacenter,
+        "Roles": [role for value in parsed["role"] for role in value.split(",")],
+        **{key: parsed.given.get(key.lower()) for key in ("Uses", "Servers", "TTL")},
+    }
+    with error_prefix("Error creating the invitation"):
+        created = json.loads(connect(parsed).put_json(_PATH, body))
+    out(created["Line"])
+    machines = "1 machine" if created["Uses"] == 1 else f"{created['Uses']} machines"
+    err(
+        f"==> Invitation {created['ID']} admits {machines} to {datacenter} as"
+        f" {' or '.join(created['Roles'])}, until {created['Expires']}. Keep it secret."
+    )
+    return 0
+
+
+def _list(parsed: Parsed) -> int:
+    if parsed.args:
+        raise UsageError("This command takes no arguments")
+    with error_prefix("Error listing invitations"):
+        rows = connect(parsed).get(f"{_PATH}s")
+    if parsed["json"]:
+        out(json.dumps(rows, indent=4))
+    else:
+        head = ["ID", "Datacenter", "Roles", "Status", "Used", "Expires", "Nodes"]
+        out("".join(table(head, map(_row, rows))) or "There are no invitations.")
+    return 0
+
+
+def _row(row: dict[str, Any]) -> list[str]:
+    roles, nodes = ",".join(row["Roles"]), ",".join(row["Nodes"])
+    used = f"{len(row['Nodes'])} of {row['Uses']}"
+    return [row["ID"], row["Datacenter"], roles, row["Status"], used, row["Expires"], nodes]
+
+
+def _revoke(parsed: Parsed) -> int:
+    invitation_id = _argument(REVOKE, parsed, "ID")
+    # The line itself must not become part of a URL, which the agent would log.
+    if not re.fullmatch(r"[0-9a-f]+", invitation_id):
+        raise UsageError("Give the ID that `proconsul federation invitations` shows")
+    with error_prefix("Error revoking the invitation"):
+        connect(parsed).delete(f"{_PATH}/{invitation_id}")
+    out(f"Revoked invitation {invitation_id}. Machines that have joined keep their access.")
+    return 0
+
+
+INVITE: Command = Command(
+    usage="""
+Usage: proconsul federation invite [options] DATACENTER
+
+  Prints a line with which machines join a new or existing datacenter, by
+  "proconsul setup -join". It is a secret, and is shown only once. The command needs
+  acl:write and operator:write.
+
+      $ proconsul federation invite dc2
+      $ proconsul federation invite -role client -uses 20 -ttl 8h dc1""",
+    run=_invite,
+    flags=(
+        strings_flag(
+            "role", "server, gateway or client. May be repeated. Default: server and gateway."
+        ),
+        uint_flag("uses", "How many machines may join. Default: 5 if servers may join, else 1."),
+        string_flag("ttl", "How long the invitation is valid. Default: 1h."),
+        uint_flag(
+            "servers",
+            "How many servers a new datacenter awaits before it elects a leader. Default: 1.",
+        ),
+        *CLIENT_FLAGS,
+    ),
+)
+LIST = Command(
+    usage="""
+Usage: proconsul federation invitations [options]
+
+  Lists the invitations, and the nodes that have joined with each. It needs acl:read.
+
+      $ proconsul federation invitations""",
+    run=_list,
+    flags=(bool_flag("json", "Print the list as JSON."), *CLIENT_FLAGS),
+)
+REVOKE: Command = Command(
+    usage="""
+Usage: proconsul federation revoke [options] ID
+
+  Revokes an invitation. Machines that have joined keep their access. It needs acl:write.
+
+      $ proconsul federation revoke 3f9a1c07b2e4""",
+    run=_revoke,
+    flags=CLIENT_FLAGS,
+)

@@ -1,0 +1,65 @@
+"""`/v1/operator/federation/invitations`. The primary answers, whichever agent is asked."""
+
+from __future__ import annotations
+
+import msgspec
+
+from proconsul.domain.base import GoStruct
+from proconsul.domain.errors import DomainError
+from proconsul.domain.invitations import InviteRequest, RevokeRequest
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.interfaces.http.api import HttpApi
+from proconsul.interfaces.http.errors import HttpError, bad_request
+from proconsul.interfaces.http.options import query_options
+from proconsul.interfaces.http.query import ApiRequest
+from proconsul.net.http import Response
+from proconsul.rpc import methods
+from proconsul.util.goduration import parse_duration_ns
+
+BODY_BYTES_MAX = 4096
+
+
+class _Body(GoStruct, frozen=True, gc=False, forbid_unknown_fields=True):
+    datacenter: str
+    roles: tuple[str, ...] = ()
+    uses: int | None = None
+    servers: int | None = None
+    ttl: str | None = None
+
+
+async def create(api: HttpApi, req: ApiRequest) -> Response:
+    """PUT /v1/operator/federation/invitation: the only response that contains the line."""
+    if len(req.request.body) > BODY_BYTES_MAX:
+        raise HttpError(413, f"The request may have at most {BODY_BYTES_MAX} bytes")
+    try:
+        body = msgspec.json.decode(req.request.body, type=_Body)
+        request = InviteRequest(
+            target=body.datacenter,
+            roles=body.roles,
+            uses=body.uses,
+            servers=body.servers,
+            ttl_ns=None if body.ttl is None else parse_duration_ns(body.ttl),
+            **api.write_options(req),
+        )
+        request.validate()
+    except (msgspec.DecodeError, ValueError, DomainError) as error:
+        raise bad_request(f"Invalid invitation: {error}") from None
+    created = await api.agent.rpc(methods.INVITATION_CREATE, request)
+    return api.json(req, {**msgspec.to_builtins(created.invitation), "Line": created.line})
+
+
+async def list_all(api: HttpApi, req: ApiRequest) -> Response:
+    """GET /v1/operator/federation/invitations"""
+    request = DCSpecificRequest(**query_options(req, api.config))
+    out = await api.agent.rpc(methods.INVITATION_LIST, request)
+    return api.json(req, msgspec.to_builtins(out.invitations), api.meta(out))
+
+
+async def revoke(api: HttpApi, req: ApiRequest) -> Response:
+    """DELETE /v1/operator/federation/invitation/:id"""
+    request = RevokeRequest(id=req.rest, **api.write_options(req))
+    if not await api.agent.rpc(methods.INVITATION_REVOKE, request):
+        raise HttpError(
+            404, "No invitation has this ID: `proconsul federation invitations` lists them"
+        )
+    return api.json(req, True)

@@ -1,0 +1,1 @@
+"""Enrols new machines: `invitations` authorises them, and `provisioning` equips them (ADR 20)."""

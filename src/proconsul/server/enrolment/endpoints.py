@@ -1,0 +1,140 @@
+"""`Invitation.*` and `Enrolment.*`, which Consul does not have."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from functools import partial
+from typing import TYPE_CHECKING
+
+from proconsul.domain import invitations as inv
+from proconsul.domain.enrolment import Enrolment, EnrolmentRefusedError, Site, SiteRequest
+from proconsul.domain.errors import DomainError
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.server.acl.filtering import require
+from proconsul.server.context import APPLY_S, ServerContext
+from proconsul.server.enrolment import invitations, provisioning, tokens
+from proconsul.server.enrolment.sites import Sites
+from proconsul.server.reads import read
+from proconsul.server.subsystem import Subsystem
+from proconsul.util.throttle import Throttle
+
+if TYPE_CHECKING:
+    from proconsul.cluster.router import Router
+    from proconsul.gossip.pool import GossipPool
+    from proconsul.net.tls_config import TlsContexts
+    from proconsul.raft.node import RaftNode
+
+log = logging.getLogger("proconsul.enrolment")
+
+
+class _Endpoints:
+    def __init__(self, context: ServerContext, raft: RaftNode, sites: Sites, tls: TlsContexts | None) -> None:
+        self._context, self._raft, self._sites, self._tls = context, raft, sites, tls
+        self._lock = asyncio.Lock()
+        """Serialises enrolments, since machines with different invitations may compete for a name."""
+        self._refusals = Throttle()
+
+    async def roots(self, _request: methods.Empty, _call: Call) -> str:
+        """Returns this server's own trust bundle, which it has even before its datacenter has a leader."""
+        return "".join(self._tls.authority_pems) if self._tls and self._context.config.agent_ca else ""
+
+    async def site(self, request: SiteRequest, call: Call) -> Site:
+        self._require_acl_write(call)
+        return self._sites.local(request.node)
+
+    async def create(self, request: inv.InviteRequest, call: Call) -> inv.InviteResponse:
+        self._require_acl_write(call)
+        require(call.authorizer.operator_write())
+        request.validate()
+        site = await self._sites.look_up(request.target)
+        return await invitations.create(self._context, request, site)
+
+    async def list_all(self, request: DCSpecificRequest, call: Call) -> inv.InvitationList:
+        require(call.authorizer.acl_read())
+        context = self._context
+
+        def build(rows: list[inv.Invitation]) -> dict[str, object]:
+            rows = sorted(rows, key=lambda row: row.expires_ns)
+            return {"invitations": tuple(invitations.summarize(context, row) for row in rows)}
+
+        query = partial(context.store.metadata.all, invitations.INVITATIONS)
+        return await read(context, request, query, build, inv.InvitationList)
+
+    async def revoke(self, request: inv.RevokeRequest, call: Call) -> bool:
+        require(call.authorizer.acl_write())
+        async with self._lock:
+            return await invitations.revoke(self._context, request.id)
+
+    async def redeem(self, request: inv.RedeemRequest, _call: Call) -> Enrolment:
+        try:
+            request.applicant.validate()
+            invitation = invitations.authorize(self._context, request)
+            site = await self._sites.look_up(invitation.datacenter, request.applicant.node)
+            async with self._lock:
+                # The writes of an abandoned enrolment may still be in flight.
+                await self._raft.barrier(asyncio.get_running_loop().time() + APPLY_S)
+                return await self._enrol(request, site)
+        except EnrolmentRefusedError as error:
+            if self._refusals.take(asyncio.get_running_loop().time()) is not None:
+                log.warning("%s", error)
+            raise
+
+    async def _enrol(self, request: inv.RedeemRequest, site: Site) -> Enrolment:
+        """Makes all checks before the first write, and counts the use before any token exists."""
+        context, applicant, datacenter = self._context, request.applicant, site.datacenter
+        invitation = invitations.authorize(context, request)
+        certificate, key_hash = provisioning.sign(context, datacenter, applicant)
+        invitations.other_uses(invitation, applicant.node, key_hash)
+        roster = provisioning.Roster(
+            await tokens.machine_tokens(context, datacenter),
+            [use for row in invitations.invitations_to(context, datacenter) for use in row.uses],
+        )
+        machine = provisioning.plan(
+            applicant,
+            key_hash,
+            site,
+            roster,
+            permitted_roles=invitation.roles,
+            founders=invitation.servers,
+            now_ns=context.unix_ns(),
+        )
+        await invitations.count_use(context, request, machine)
+        result = await provisioning.provision(context, machine, site, roster, certificate)
+        if datacenter in context.roles.current.removed:
+            # The removal may have listed the tokens before these were committed.
+            await invitations.revoke_datacenter(context, datacenter)
+            raise EnrolmentRefusedError(f"{datacenter} was removed from the federation")
+        log.info(
+            "enrolled a machine: node=%s datacenter=%s roles=%s address=%s invitation=%s",
+            machine.node, datacenter, ",".join(machine.roles), machine.address[0], invitation.id,
+        )  # fmt: skip
+        return result
+
+    def _require_acl_write(self, call: Call) -> None:
+        """Without ACLs, every client could invite a server."""
+        if not self._context.config.acl.enabled:
+            raise DomainError(
+                "invitations need acl.enabled and agent_ca.enabled, which `proconsul setup` writes"
+                " for a new federation"
+            )
+        require(call.authorizer.acl_write())
+
+
+def enrolment(context: ServerContext, raft: RaftNode, lan: GossipPool, router: Router, tls: TlsContexts | None) -> Subsystem:
+    """Returns the subsystem."""
+    handlers = _Endpoints(context, raft, Sites(context, lan, router), tls)
+    return Subsystem(
+        [
+            Endpoint(methods.ENROLMENT_ROOTS, Cost.POINT, handlers.roots, needs_token=False),
+            Endpoint(methods.ENROLMENT_SITE, Cost.ROWS, handlers.site),
+            Endpoint(methods.INVITATION_CREATE, Cost.WRITE, handlers.create),
+            Endpoint(methods.INVITATION_LIST, Cost.ROWS, handlers.list_all),
+            Endpoint(methods.INVITATION_REDEEM, Cost.WRITE, handlers.redeem, needs_token=False),
+            Endpoint(methods.INVITATION_REVOKE, Cost.WRITE, handlers.revoke),
+        ],
+        prepare=partial(tokens.create_initial_tokens, context),
+        leader_routines={"invitation-reaping": partial(invitations.reap_forever, context)},
+    )

@@ -1,0 +1,141 @@
+"""In-process servers with a managed CA and default deny, and machines that enrol with them over TLS."""
+
+from __future__ import annotations
+
+import base64
+import uuid
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+from msgspec.structs import replace
+from server_support import LOOPBACK, gossip, identity, server_config
+
+from proconsul.acl.settings import AclSettings
+from proconsul.cluster import tls_files
+from proconsul.cluster.enrolment import enrol
+from proconsul.domain.agent_ca import AgentName, Issued
+from proconsul.domain.catalog import NodeService, RegisterRequest
+from proconsul.domain.enrolment import Applicant, Enrolment, token_kinds
+from proconsul.domain.invitations import InvitationLine, InvitationSummary, InviteRequest
+from proconsul.domain.operator import DEFAULT_AUTOPILOT
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.net.tls_config import TlsConfig
+from proconsul.pki.agent_ca import new_key, signing_request
+from proconsul.rpc import methods
+from proconsul.server.enrolment.sites import primary_gateways
+from proconsul.server.server import Server
+from proconsul.telemetry.metrics import Metrics
+from proconsul.testing.sni_gateway import SniGateway
+from proconsul.testing.waiting import until
+from proconsul.util import defaults
+from proconsul.util.address import host_port
+from proconsul.wire.memberlist_crypto import Keyring
+
+ROOT = "aaaaaaaa-0000-4000-8000-000000000001"
+GOSSIP_KEY = base64.b64encode(b"k" * 32).decode()
+
+
+def applicant(node: str, role: str = "client", key: str = "", host: str = "10.0.0.9") -> Applicant:
+    return Applicant(node, (role,), (host, 8301), signing_request(key or new_key()))
+
+
+class Cluster:
+    """`first` is the first server of the primary, dc1."""
+
+    first: Server
+
+    def __init__(self, directory: Path, stack: AsyncExitStack) -> None:
+        self.directory, self._stack = directory, stack
+        self.initial_tokens = {kind: str(uuid.uuid4()) for kind in token_kinds(["server"])}
+
+    async def start(
+        self, name: str, datacenter: str, tokens: dict[str, str], *, bootstrap: bool, **acl: Any
+    ) -> Server:
+        directory, lan = self.directory / name, gossip(name)
+        certificate = str(directory / defaults.AGENT_CERT_FILE)
+        keyring = Keyring(base64.b64decode(GOSSIP_KEY))
+        config = server_config(
+            name,
+            directory,
+            identity=identity(name, datacenter=datacenter),
+            lan=replace(lan, memberlist=replace(lan.memberlist, keyring=keyring)),
+            wan=gossip(f"{name}.{datacenter}"),
+            bootstrap=bootstrap,
+            agent_ca=True,
+            autopilot=replace(DEFAULT_AUTOPILOT, server_stabilization_time_ns=0),
+            acl=AclSettings(enabled=True, default_policy="deny", token_replication=True, **acl),
+            replication_token=lambda: tokens["replication"],
+            tls=TlsConfig(
+                ca_file=str(directory / defaults.AGENT_CA_FILE),
+                cert_file=certificate,
+                key_file=certificate,
+                verify_incoming=True,
+                verify_outgoing=True,
+                verify_server_hostname=True,
+            ),
+        )
+        server = Server(config, Metrics())
+        self._stack.push_async_callback(server.aclose)
+        await server.start()
+        if bootstrap:
+            await until(lambda: server.ready_for_consistent_reads)
+        return server
+
+    async def add_server(self, name: str, datacenter: str = "dc1") -> tuple[Server, Enrolment]:
+        key = new_key()
+        got = await enrol(await self.invite(datacenter), applicant(name, "server", key))
+        tls_files.install(self.directory / name, key, Issued(got.certificate, "".join(got.roots)))
+        server = await self.start(name, datacenter, got.tokens, bootstrap=got.bootstrap_expect == 1)
+        if got.retry_join:
+            await server.lan.join(got.retry_join[:1])
+        assert server.wan and self.first.wan
+        await server.wan.join([host_port(self.first.wan.local().address)])
+        return server, got
+
+    async def add_gateway(self) -> SniGateway:
+        gateway = SniGateway({"server.dc1.consul": self.first.config.rpc_advertise})
+        host, port = await self._stack.enter_async_context(gateway.listening())
+        meta = {"consul-wan-federation": "1"}
+        service = NodeService(kind="mesh-gateway", service="mesh-gateway", port=port, meta=meta)
+        request = RegisterRequest(token=ROOT, node="External", address=host, service=service)
+        await self.first.call(methods.CATALOG_REGISTER, request)
+        await until(lambda: primary_gateways(self.first.context))
+        return gateway
+
+    async def invite(self, target: str = "dc1", *roles: str, **fields: Any) -> InvitationLine:
+        request = InviteRequest(**{"token": ROOT, **fields}, target=target, roles=roles)
+        return InvitationLine.parse(
+            (await self.first.call(methods.INVITATION_CREATE, request)).line
+        )
+
+    async def invitations(self, token: str = ROOT) -> tuple[InvitationSummary, ...]:
+        request = DCSpecificRequest(token=token)
+        return (await self.first.call(methods.INVITATION_LIST, request)).invitations
+
+    def has_token(self, secret: str) -> bool:
+        return self.first.store.acl.token_by_secret(secret).value is not None
+
+
+def with_primary(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
+    """Runs an asynchronous test with a started `Cluster` as its first argument, followed by fixtures."""
+
+    async def main(directory: Path, fixtures: dict[str, Any]) -> None:
+        async with AsyncExitStack() as stack:
+            cluster = Cluster(directory, stack)
+            tokens = cluster.initial_tokens
+            tls_files.create_first(directory / "s1", AgentName("dc1", "s1", True, (LOOPBACK,)))
+            cluster.first = await cluster.start(
+                "s1", "dc1", tokens, bootstrap=True, master_token=ROOT, initial_tokens=tokens
+            )
+            await test(cluster, **fixtures)
+
+    def run(tmp_path: Path, **fixtures: Any) -> None:
+        asyncio.run(main(tmp_path, fixtures))
+
+    first, *rest = inspect.signature(test).parameters.values()
+    run.__dict__["__signature__"] = inspect.Signature([first.replace(name="tmp_path"), *rest])
+    return run
