@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import base64
-import uuid
 import asyncio
+import base64
 import inspect
+import uuid
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
 
@@ -92,7 +92,8 @@ class Cluster:
         server = await self.start(name, datacenter, got.tokens, bootstrap=got.bootstrap_expect == 1)
         if got.retry_join:
             await server.lan.join(got.retry_join[:1])
-        assert server.wan and self.first.wan
+        assert server.wan
+        assert self.first.wan
         await server.wan.join([host_port(self.first.wan.local().address)])
         return server, got
 

@@ -31,7 +31,9 @@ log = logging.getLogger("proconsul.enrolment")
 
 
 class _Endpoints:
-    def __init__(self, context: ServerContext, raft: RaftNode, sites: Sites, tls: TlsContexts | None) -> None:
+    def __init__(
+        self, context: ServerContext, raft: RaftNode, sites: Sites, tls: TlsContexts | None
+    ) -> None:
         self._context, self._raft, self._sites, self._tls = context, raft, sites, tls
         self._lock = asyncio.Lock()
         """Serialises enrolments, since machines with different invitations may compete for a name."""
@@ -39,7 +41,9 @@ class _Endpoints:
 
     async def roots(self, _request: methods.Empty, _call: Call) -> str:
         """Returns this server's own trust bundle, which it has even before its datacenter has a leader."""
-        return "".join(self._tls.authority_pems) if self._tls and self._context.config.agent_ca else ""
+        return (
+            "".join(self._tls.authority_pems) if self._tls and self._context.config.agent_ca else ""
+        )
 
     async def site(self, request: SiteRequest, call: Call) -> Site:
         self._require_acl_write(call)
@@ -123,7 +127,9 @@ class _Endpoints:
         require(call.authorizer.acl_write())
 
 
-def enrolment(context: ServerContext, raft: RaftNode, lan: GossipPool, router: Router, tls: TlsContexts | None) -> Subsystem:
+def enrolment(
+    context: ServerContext, raft: RaftNode, lan: GossipPool, router: Router, tls: TlsContexts | None
+) -> Subsystem:
     """Returns the subsystem."""
     handlers = _Endpoints(context, raft, Sites(context, lan, router), tls)
     return Subsystem(

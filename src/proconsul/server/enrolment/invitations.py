@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from proconsul.domain import invitations as inv
 from proconsul.domain.enrolment import GATEWAY, ROLES, SERVER, EnrolmentRefusedError, Machine, Site
 from proconsul.domain.errors import DomainError
+from proconsul.domain.roles import ROLES as DATACENTER_ROLES
 from proconsul.domain.system_metadata import Record
 from proconsul.pki.pins import pin_of
 from proconsul.server.context import ServerContext
@@ -68,12 +69,23 @@ async def create(
         pins=pins,
         epoch=context.roles.current.latest.epoch,
     )
+    if site.datacenter in context.roles.current.removed:
+        await _readmit(context, site.datacenter)
     await context.update_record(INVITATIONS, lambda _: invitation, invitation.id)
     log.info(
         "created an invitation: id=%s datacenter=%s roles=%s uses=%d",
         invitation.id, site.datacenter, ",".join(roles), invitation.uses_max,
     )  # fmt: skip
     return inv.InviteResponse(summarize(context, invitation), line.encode())
+
+
+async def _readmit(context: ServerContext, datacenter: str) -> None:
+    """Makes the name of a removed datacenter usable for a new one."""
+    await revoke_datacenter(context, datacenter)  # the removal may have been interrupted
+    await context.update_record(
+        DATACENTER_ROLES, lambda _: context.roles.refresh().with_removal(datacenter, removed=False)
+    )
+    context.roles.refresh()
 
 
 def _check_usable(
@@ -92,7 +104,10 @@ def _check_usable(
         )
     if request.servers and (site.has_started or SERVER not in roles):
         raise DomainError("-servers applies only to the servers of a new datacenter: leave it out")
-    if SERVER not in roles and not site.has_started and not invitations_to(context, name):
+    exists = site.has_started or any(
+        not row.is_revoked or row.uses for row in invitations_to(context, name)
+    )
+    if SERVER not in roles and (not exists or name in context.roles.current.removed):
         raise DomainError(
             f"there is no datacenter {name}: correct the name, or invite its servers first"
         )

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -25,8 +23,15 @@ from proconsul.pki.agent_ca import new_key
 from proconsul.pki.certificates import load_certificate
 from proconsul.rpc import methods
 from proconsul.server.enrolment import invitations, tokens
+from proconsul.server.operator import autopilot
 from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
+
+
+@pytest.fixture(autouse=True)
+def _quick_autopilot(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(autopilot, "HEALTH_S", 0.2)
+    monkeypatch.setattr(autopilot, "ROUND_S", 0.2)
 
 
 def refused(reason: str) -> Any:
@@ -49,8 +54,13 @@ async def test_a_client_gets_what_it_needs_and_no_more(cluster: Cluster) -> None
     assert not [name for name in names(got) if name.endswith(("server.dc1.consul", "10.0.0.9"))]
     assert got.tokens.keys() == {"agent", "dns"}
     agent, dns = (cluster.first.routes.resolve_token(got.tokens[kind]) for kind in ("agent", "dns"))
-    assert agent and agent.node_write("server") and not agent.node_write("s1")
-    assert dns and dns.node_read("s1") and dns.service_read("web") and not dns.service_write("web")
+    assert agent
+    assert agent.node_write("server")
+    assert not agent.node_write("s1")
+    assert dns
+    assert dns.node_read("s1")
+    assert dns.service_read("web")
+    assert not dns.service_write("web")
     for token in ("", *got.tokens.values()):
         for call in (
             cluster.invite(token=token),
