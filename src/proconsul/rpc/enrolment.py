@@ -52,13 +52,13 @@ class EnrolmentLimits:
         """For gateways and for other hosts, so that a flood from outside leaves the LAN its share."""
 
     @contextmanager
-    def slot(self, host: str, *, is_gateway: bool) -> Iterator[None]:
+    def slot(self, host: str, now: float, *, is_gateway: bool) -> Iterator[None]:
         """Counts a connection. All gateways count as one host. Raises `StreamError` beyond a limit."""
         host = "gateways" if is_gateway else host
         if (
             len(self._hosts) >= CONNECTIONS_MAX
             or self._hosts.count(host) >= CONNECTIONS_OF_HOST_MAX
-            or not self._rates[is_gateway].take(asyncio.get_running_loop().time())
+            or not self._rates[is_gateway].take(now)
         ):
             raise StreamError("too many enrolment connections")
         self._hosts.append(host)

@@ -210,8 +210,8 @@ class RpcListener:
     async def _enrolment(
         self, handler: StreamHandler, connection: _Connection, tls: TlsContexts, deadline: float
     ) -> None:
-        host = connection.tcp.peer.address[0]
-        with self._enrolments.slot(host, is_gateway=host in self.limiter.gateways):
+        host, now = connection.tcp.peer.address[0], asyncio.get_running_loop().time()
+        with self._enrolments.slot(host, now, is_gateway=host in self.limiter.gateways):
             context = tls.server(client_certificate=False, alpn=(enrolment.ALPN,))
             secure = await server_handshake(connection.tcp, context, deadline=deadline, alpn=True)
             async with _established(secure):
