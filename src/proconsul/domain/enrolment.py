@@ -47,12 +47,12 @@ class EnrolmentRefusedError(DomainError):
 class Applicant(GoStruct, frozen=True, gc=False):
     """A machine that asks to be enrolled."""
 
-    node: str
-    roles: tuple[str, ...]
+    node: str = ""
+    roles: tuple[str, ...] = ()
     """Usually one. A server may also be a gateway."""
-    address: Address
+    address: Address = ("", 0)
     """The IP address and the port of its LAN gossip."""
-    csr: str
+    csr: str = ""
     """A certificate signing request in PEM. Only its key counts."""
 
     def validate(self) -> None:

@@ -155,6 +155,6 @@ class RevokeRequest(WriteRequest, frozen=True, gc=False):
 class RedeemRequest(GoStruct, frozen=True, gc=False):
     """Enrols a machine. The invitation decides in which datacenter; `datacenter` only routes the call."""
 
-    secret: str
-    applicant: Applicant
+    secret: str = ""
+    applicant: Applicant = Applicant()
     datacenter: str = ""

@@ -70,12 +70,13 @@ class EnrolmentLimits:
 
 async def serve_enrolment(dispatch: Dispatch, stream: PushStream) -> None:
     """Answers one call. Malformed input closes the connection and is not logged: it may contain a secret."""
-    decoder = request_decoder(REQUEST_BYTES_MAX)
+    decoder, left = request_decoder(REQUEST_BYTES_MAX), REQUEST_BYTES_MAX
     with suppress(WireError, TimeoutError):
         async with asyncio.timeout(REQUEST_S):
             while (request := decoder.next()) is None:
-                if not (data := await stream.read()):
+                if not left or not (data := await stream.read(left)):
                     return
+                left -= len(data)
                 decoder.feed(data)
         async with asyncio.timeout(CALL_S):
             body, problem = b"", ""

@@ -50,7 +50,9 @@ def _anonymous(*alpn: str) -> ssl.SSLContext:
 async def _call(address: Address, alpn: list[str], *calls: tuple[str, bytes]) -> None:
     tcp = await connect(address, _deadline())
     try:
-        stream = RpcClientStream(await client_handshake(tcp, _anonymous(*alpn), deadline=_deadline()))
+        stream = RpcClientStream(
+            await client_handshake(tcp, _anonymous(*alpn), deadline=_deadline())
+        )
         for call in calls:
             await stream.call(*call)
     finally:
@@ -82,7 +84,12 @@ async def test_a_peer_without_a_certificate_can_only_enrol(cluster: Cluster) -> 
     for calls in ([roots, roots], [("Invitation.Redeem", encode("x" * 20_000))]):
         with pytest.raises(TransportError):
             await _call(address, [enrolment.ALPN], *calls)
-    for body in (b"\x80", b"\xc0", b"\x91" * 30 + b"\x01", encode({"Secret": "", "Applicant": None})):
+    for body in (
+        b"\x80",
+        b"\xc0",
+        b"\x91" * 30 + b"\x01",
+        encode({"Secret": "", "Applicant": None}),
+    ):
         with pytest.raises(RemoteError):
             await _call(address, [enrolment.ALPN], ("Invitation.Redeem", body))
     assert not await cluster.invitations()

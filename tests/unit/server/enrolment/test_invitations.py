@@ -22,6 +22,7 @@ from proconsul.gossip.core.serf.member import MemberStatus
 from proconsul.pki.agent_ca import new_key
 from proconsul.pki.certificates import load_certificate
 from proconsul.rpc import methods
+from proconsul.server import departure
 from proconsul.server.enrolment import invitations, tokens
 from proconsul.server.operator import autopilot
 from proconsul.testing.waiting import until
@@ -197,7 +198,10 @@ async def test_a_new_leader_finishes_a_join_and_replaces_the_dead_one(cluster: C
     await until(
         lambda: [peer.suffrage for peer in second.raft.configuration()[0].servers] == [0, 0]
     )
-    await cluster.first.leave()
+    await departure.hand_over(cluster.first.raft)
+    await until(lambda: second.ready_for_consistent_reads)
+    await cluster.first.lan.leave()
+    await until(lambda: second.store.catalog.node_row("s1") is None)
     await cluster.first.aclose()
     cluster.first = second
     assert (await enrol(line, machine)).tokens == got.tokens
