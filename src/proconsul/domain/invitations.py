@@ -17,7 +17,7 @@ from typing_extensions import override
 from proconsul.domain.base import GoStruct
 from proconsul.domain.enrolment import ROLES, Applicant, Machine
 from proconsul.domain.errors import DomainError
-from proconsul.domain.options import QueryMeta, WriteRequest
+from proconsul.domain.options import WriteRequest
 from proconsul.util.address import Address
 
 LINE_PREFIX = "proconsul1_"
@@ -143,7 +143,7 @@ class InviteResponse(GoStruct, frozen=True, gc=False):
     line: str
 
 
-class InvitationList(QueryMeta, frozen=True, gc=False):
+class InvitationList(GoStruct, frozen=True, gc=False):
     invitations: tuple[InvitationSummary, ...] = ()
 
 

@@ -10,7 +10,6 @@ from proconsul.domain.invitations import InviteRequest, RevokeRequest
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
-from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
@@ -50,9 +49,9 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
 
 async def list_all(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/operator/federation/invitations"""
-    request = DCSpecificRequest(**query_options(req, api.config))
+    request = DCSpecificRequest(**api.write_options(req))
     out = await api.agent.rpc(methods.INVITATION_LIST, request)
-    return api.json(req, msgspec.to_builtins(out.invitations), api.meta(out))
+    return api.json(req, msgspec.to_builtins(out.invitations))
 
 
 async def revoke(api: HttpApi, req: ApiRequest) -> Response:

@@ -17,7 +17,6 @@ from proconsul.server.acl.filtering import require
 from proconsul.server.context import APPLY_S, ServerContext
 from proconsul.server.enrolment import invitations, provisioning, tokens
 from proconsul.server.enrolment.sites import Sites
-from proconsul.server.reads import read
 from proconsul.server.subsystem import Subsystem
 from proconsul.util.throttle import Throttle
 
@@ -56,16 +55,12 @@ class _Endpoints:
         site = await self._sites.look_up(request.target)
         return await invitations.create(self._context, request, site)
 
-    async def list_all(self, request: DCSpecificRequest, call: Call) -> inv.InvitationList:
+    async def list_all(self, _request: DCSpecificRequest, call: Call) -> inv.InvitationList:
+        """Never blocks, because a status also changes without a commit."""
         require(call.authorizer.acl_read())
-        context = self._context
-
-        def build(rows: list[inv.Invitation]) -> dict[str, object]:
-            rows = sorted(rows, key=lambda row: row.expires_ns)
-            return {"invitations": tuple(invitations.summarize(context, row) for row in rows)}
-
-        query = partial(context.store.metadata.all, invitations.INVITATIONS)
-        return await read(context, request, query, build, inv.InvitationList)
+        rows = self._context.store.metadata.all(invitations.INVITATIONS).value
+        rows.sort(key=lambda row: row.expires_ns)
+        return inv.InvitationList(tuple(invitations.summarize(self._context, row) for row in rows))
 
     async def revoke(self, request: inv.RevokeRequest, call: Call) -> bool:
         require(call.authorizer.acl_write())
