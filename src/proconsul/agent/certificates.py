@@ -34,8 +34,8 @@ WARN_AGAIN_S = 24 * 3600.0
 
 AGENT_METRIC = "consul.agent.tls.cert.expiry"
 RENEW_FILES = (
-    "replace cert_file and key_file, then reload (one of auto_encrypt is renewed from the servers: the log"
-    " says what fails)"
+    "replace cert_file and key_file, then reload (one of auto_encrypt or agent_ca is renewed from the"
+    " servers: the log says what fails)"
 )
 ROTATE_ROOT = "rotate it with `connect ca set-config` in the primary datacenter"
 RENEW_SIGNING = "rotate the root in the primary; a secondary's leader renews its own: see its log"

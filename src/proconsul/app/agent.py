@@ -48,6 +48,7 @@ from proconsul.util.errors import ConfigError, ProconsulError
 
 if TYPE_CHECKING:
     from proconsul.agent.mesh.auto_encrypt import AutoEncrypt
+    from proconsul.agent.renewal import CertificateRenewer
     from proconsul.app.dns import DnsInterface
 
 log = logging.getLogger("proconsul.agent")
@@ -119,7 +120,10 @@ class _Process:
             services, checks = build.definitions(config)
             if config.auto_encrypt.tls and not await self._get_certificate(agent):
                 return self._exit_status
+            renewer = self._renewer(agent)
             await agent.start(services, checks)
+            if renewer is not None:
+                _ = self._scope.supervise("certificate-renewal", renewer.run)
             await self._serve_dns(agent)
             if not await self._serve_http(agent):
                 return self._exit_status
@@ -166,6 +170,20 @@ class _Process:
 
         self._automatic = auto_encrypt.create(self._config, agent, self._joining.resolver)
         return await auto_encrypt.obtain(self._automatic, self._ended, self._scope)
+
+    def _renewer(self, agent: Agent) -> CertificateRenewer | None:
+        config = self._config
+        if not config.agent_ca.enabled:
+            return None
+        from proconsul.app.agent_ca import create_renewer
+
+        def reload() -> None:
+            assert agent.core.tls is not None
+            agent.core.tls.reload(agent.core.tls.config)
+            if self._secure is not None:
+                self._secure.renewed()
+
+        return create_renewer(config, agent, reload)
 
     async def _serve_dns(self, agent: Agent) -> None:
         if self._config.addresses.dns:
@@ -295,6 +313,8 @@ class _Process:
         loaded = await asyncio.to_thread(load_config, old.argv)
         new = loaded.config
         _log_warnings(loaded.warnings)
+        if new.agent_ca.enabled != old.agent_ca.enabled:
+            raise ConfigError("agent_ca.enabled cannot change by a reload; restart the agent")
         # These may be wrong, so they are decoded before anything is taken over.
         (services, checks), plans = build.definitions(new), watch_plans(new)
         for path in reloadable(old, new).needs_restart:

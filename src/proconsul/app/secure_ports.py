@@ -79,7 +79,7 @@ class SecurePorts:
         """Set whenever the certificate may have changed. The gRPC server clears it."""
         self.reload(tls)
         if automatic is not None:
-            automatic.on_change = self._renewed
+            automatic.on_change = lambda _: self.renewed()
 
     def https(self) -> ssl.SSLContext:
         """For HTTPS connections made from now on."""
@@ -105,7 +105,8 @@ class SecurePorts:
         self._tls, self._https, self._pair = tls, https, pair
         self.reloaded.set()
 
-    def _renewed(self, _auto: AutoTls) -> None:
+    def renewed(self) -> None:
+        """Uses the certificate that the agent has got from its servers. Logs errors."""
         try:
             self.reload(self._tls)
         except ConfigError as error:

@@ -16,7 +16,7 @@ from typing import cast
 
 from proconsul.net.buffer import ReceiveBuffer, StreamError, copy_error
 from proconsul.net.stream import PeerInfo, PushStream, Receiver
-from proconsul.net.tls_config import requested_name
+from proconsul.net.tls_config import requested_name, withdrawal_of
 from proconsul.net.tls_errors import (
     TlsAlpnError,
     TlsEofError,
@@ -36,6 +36,7 @@ _HEADER_BYTES = 5
 """A record begins with its type, its version, and its length in two bytes (RFC 8446, section 5.1)."""
 _SSL2_BIT, _FIXED_CHUNK_BYTES = 0x80, 512
 """OpenSSL also accepts a first record in the format of SSL 2. After one, chunks have a fixed size."""
+_WITHDRAWN = "connection closed, because it is older than the last rotation of the CA"
 _CUT = "UNEXPECTED_EOF_WHILE_READING"
 
 
@@ -123,6 +124,7 @@ class TlsStream:
         server_name: str | None = None,
     ) -> None:
         self._lower, self.context = lower, context
+        self._is_withdrawn = withdrawal_of(context)
         self._head, self._record_left = b"", 0
         """The received part of the next record's header, and how many bytes the current record lacks."""
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -173,6 +175,10 @@ class TlsStream:
             return  # nothing would ever read these bytes
         if self._handshake_input is not None:
             self._handshake_input.add(data)
+            return
+        if self._is_withdrawn():
+            self._fail(StreamError(_WITHDRAWN))
+            self._lower.abort()
             return
         self._incoming.write(data)
         self._pump()
@@ -255,6 +261,9 @@ class TlsStream:
             raise copy_error(self.failure)
         if self._closing or self._eof_sent:
             raise StreamError("stream is closed")
+        if self._is_withdrawn():
+            self._lower.abort()
+            raise StreamError(_WITHDRAWN)
         try:
             written = self._ssl.write(data)
             if written < len(data):

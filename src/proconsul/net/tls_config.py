@@ -8,6 +8,7 @@ compares the names after the handshake. There is one context for each (role, ver
 from __future__ import annotations
 
 import ssl
+import threading
 from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import partial
@@ -101,6 +102,7 @@ class TlsContexts:
         self._contexts: dict[tuple[str, bool, tuple[str, ...]], ssl.SSLContext] = {}
         self._configured, self._auto = config, AutoTls()
         self.config = self._loaded = config
+        self._withdrawn = threading.Event()
         self.reload(config)
 
     @property
@@ -135,6 +137,12 @@ class TlsContexts:
         self._configured, self.config, self._loaded = configured, config, loaded
         self._contexts = {}
 
+    def mark_connections(self) -> threading.Event:
+        """Returns an event that, once set, fails all connections made until now at their next use."""
+        marked, self._withdrawn = self._withdrawn, threading.Event()
+        self._contexts = {}
+        return marked
+
     @property
     def certificate_pem(self) -> str:
         """The certificate chain in use, which may differ from the present files; "" without one."""
@@ -165,13 +173,21 @@ class TlsContexts:
         context = contexts.get(key)
         if context is None:
             protocol = ssl.PROTOCOL_TLS_CLIENT if role == "client" else ssl.PROTOCOL_TLS_SERVER
+            withdrawn = self._withdrawn  # read first, so that it is never newer than the roots
             context = _build(self._loaded, protocol, verify=verify)
+            context.__dict__["withdrawn"] = withdrawn
             if alpn:
                 context.set_alpn_protocols(list(alpn))
             if role == "server":
                 context.sni_callback = _remember_name
             contexts[key] = context
         return context
+
+
+def withdrawal_of(context: ssl.SSLContext) -> Callable[[], bool]:
+    """Returns a test whether the connections of this context must end, since it trusted a retired root."""
+    withdrawn: threading.Event | None = context.__dict__.get("withdrawn")
+    return bool if withdrawn is None else withdrawn.is_set
 
 
 def _remember_name(connection: ssl.SSLObject, name: str | None, _context: ssl.SSLContext) -> None:

@@ -1,4 +1,4 @@
-"""RPC without a client certificate. Agents use it to get their first certificate (AutoEncrypt).
+"""RPC without a client certificate: for the first one (AutoEncrypt), or to replace an outdated one.
 
 Type byte 7 begins such a connection. TLS follows, and inside it net/rpc for a single call. Follows
 `rpcInsecure` in agent/pool and `handleInsecureConn` in agent/consul/rpc.go.
@@ -20,7 +20,7 @@ from proconsul.rpc.dialer import TYPE_BYTE_TLS_INSECURE, Destination, DialStage,
 from proconsul.rpc.server_session import Dispatch
 from proconsul.rpc.table import UnknownMethod
 
-METHODS = frozenset({"AutoEncrypt.Sign"})
+METHODS = frozenset({"AutoEncrypt.Sign", "AgentCA.Renew"})
 REQUEST_BYTES_MAX = 64 * 1024
 """Callers are not authenticated yet, and a signing request with a token needs only a few KB."""
 RESPONSE_BYTES_MAX = 4 * 1024 * 1024

@@ -6,6 +6,7 @@ from typing import Any
 
 from typing_extensions import TypeForm
 
+from proconsul.domain import agent_ca as ac
 from proconsul.domain import autopilot as ap
 from proconsul.domain import catalog as c
 from proconsul.domain import connect as ca
@@ -276,6 +277,15 @@ INTENTION_LIST = Method("Intention.List", o.DCSpecificRequest, ixn.IndexedIntent
 INTENTION_MATCH = Method("Intention.Match", mr.IntentionQueryRequest, ixn.IndexedIntentionMatches)
 INTENTION_CHECK = Method(
     "Intention.Check", mr.IntentionQueryRequest, ixn.IntentionQueryCheckResponse
+)
+AGENT_CA_TRUST = Method("AgentCA.Trust", o.DCSpecificRequest, ac.TrustResponse)
+AGENT_CA_PROGRESS = Method("AgentCA.Progress", o.DCSpecificRequest, ac.Progress)
+AGENT_CA_STATUS = Method("AgentCA.Status", o.DCSpecificRequest, ac.RotationStatus, Routing.PRIMARY)
+AGENT_CA_RENEW = _write("AgentCA.Renew", ac.SignedRequest, ac.TrustResponse)
+AGENT_CA_REVOKE = _write("AgentCA.Revoke", ac.RevokeRequest, bool)
+AGENT_CA_ROTATE = _write("AgentCA.Rotate", ac.RotateRequest, bool, Routing.PRIMARY)
+AGENT_CA_SIGN_INTERMEDIATE = _write(
+    "AgentCA.SignIntermediate", ac.SignedRequest, ac.TrustResponse, Routing.PRIMARY
 )
 # Marked as writes, so that they are never repeated automatically.
 INTERNAL_KEYRING_OPERATION = _write(

@@ -37,7 +37,7 @@ def subsystems(server: Server) -> list[Subsystem]:
         access_control(context, server.acl),
         operator(context, server.raft, server.views, network),
         certificate_authority(context, server.tls),
-        agent_ca(context),
+        agent_ca(context, server.raft, network, server.tls),
         enrolment(context, server.raft, server.lan, network.router, server.tls),
         config_entries(context),
         intentions(context),

@@ -15,7 +15,6 @@ def agent_config(
     spec: WorldSpec, host: Host, hosts: Sequence[Host], ports: HostPorts, pki: Pki, data: Path
 ) -> Mapping[str, object]:
     """Returns the configuration as JSON values. `hosts` are all hosts of the world, for joining."""
-    keys = pki.keys(host)
     servers = [h for h in hosts if h.is_server and h.datacenter.name == host.datacenter.name]
     config: dict[str, object] = {
         "datacenter": host.datacenter.name,
@@ -36,12 +35,7 @@ def agent_config(
         "encrypt": pki.gossip_key,
         "encrypt_verify_incoming": True,
         "encrypt_verify_outgoing": True,
-        "ca_file": str(keys.ca),
-        "cert_file": str(keys.certificate),
-        "key_file": str(keys.key),
-        "verify_incoming": True,
-        "verify_outgoing": True,
-        "verify_server_hostname": True,
+        **_tls(spec, host, pki, data),
     }
     if host.is_server:
         config |= _server(spec, host, hosts)
@@ -51,6 +45,21 @@ def agent_config(
     if spec.acl is not None:
         config["acl"] = _acl(spec.acl, host)
     return {**config, **spec.agent_config, **host.datacenter.agent_config}
+
+
+def _tls(spec: WorldSpec, host: Host, pki: Pki, data: Path) -> Mapping[str, object]:
+    if spec.managed_ca:
+        pki.enrol(host, data)
+        return {"agent_ca": {"enabled": True}}
+    keys = pki.keys(host)
+    return {
+        "ca_file": str(keys.ca),
+        "cert_file": str(keys.certificate),
+        "key_file": str(keys.key),
+        "verify_incoming": True,
+        "verify_outgoing": True,
+        "verify_server_hostname": True,
+    }
 
 
 def _server(spec: WorldSpec, host: Host, hosts: Sequence[Host]) -> Mapping[str, object]:

@@ -9,9 +9,15 @@ from __future__ import annotations
 import base64
 import os
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from pathlib import Path
 
-from proconsul.pki import certs
+import msgspec
+
+from proconsul.cluster import tls_files
+from proconsul.domain.agent_ca import AgentName, Issued
+from proconsul.util import defaults
+from proconsul.pki import agent_ca, certs
 from proconsul.testing.datacenters.api import Api
 from proconsul.testing.datacenters.spec import AclSpec, Host
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, until
@@ -37,8 +43,28 @@ class Pki:
         certs.write_new(self.ca_file, self._ca.certificate, secret=False)
         certs.write_new(directory / "consul-agent-ca-key.pem", self._ca.key, secret=True)
         self.gossip_key = base64.b64encode(os.urandom(32)).decode()
+        self._root = agent_ca.create_root(1, datetime.now(UTC))
+        self._managed: dict[str, AgentKeys] = {}
+        self.first_ttl_s = defaults.AGENT_CERT_TTL_S
+        """The lifetime of the certificates from `enrol`."""
+
+    def enrol(self, host: Host, data: Path) -> None:
+        """Gives a host its first certificate of the managed CA, as an invitation would."""
+        own = data / defaults.AGENT_CERT_FILE
+        self._managed[host.label] = AgentKeys(data / defaults.AGENT_CA_FILE, own, own)
+        if own.exists():
+            return
+        root, key = self._root, agent_ca.new_key()
+        name = AgentName(host.datacenter.name, host.name, host.is_server, (host.lan,))
+        request, now = agent_ca.signing_request(key), datetime.now(UTC)
+        chain = agent_ca.sign_agent(root, name, defaults.DOMAIN, request, now, self.first_ttl_s)
+        tls_files.install(data, key, Issued(chain, root.certificate))
+        if host.is_server and host.is_primary:  # any of them may be the first leader
+            tls_files.write(data / tls_files.FIRST_CA_FILE, msgspec.json.encode(root).decode())
 
     def keys(self, host: Host) -> AgentKeys:
+        if host.label in self._managed:
+            return self._managed[host.label]
         stem = self._directory / host.label
         paths = AgentKeys(
             self.ca_file, stem.with_suffix(".pem"), stem.with_name(f"{stem.name}-key.pem")

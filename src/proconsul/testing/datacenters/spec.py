@@ -93,6 +93,8 @@ class WorldSpec:
     acl: AclSpec | None = None
     agent_config: Mapping[str, object] = field(default_factory=dict)
     """Settings that are added to the configuration of every agent."""
+    managed_ca: bool = False
+    """True for `agent_ca.enabled`. Hosts must start for the first time before a rotation ends."""
 
     @property
     def primary(self) -> DatacenterSpec:

@@ -1,0 +1,32 @@
+"""Sets up the renewal of an agent's certificate by the managed CA."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, cast
+
+from proconsul.agent.agent import Agent
+from proconsul.agent.certificates import Use
+from proconsul.agent.renewal import CertificateRenewer
+from proconsul.config.model import AgentConfig
+
+if TYPE_CHECKING:
+    from proconsul.agent.server_core import ServerCore
+
+
+def create_renewer(
+    config: AgentConfig, agent: Agent, reload: Callable[[], None]
+) -> CertificateRenewer:
+    """Returns the agent's renewer, and lets it warn before the root ends. Raises `ProconsulError`."""
+    core, tls, issue = agent.core, agent.core.tls, None
+    assert tls is not None
+    if config.server:
+        from proconsul.server.agent_ca import signing
+
+        issue = partial(signing.issue, cast("ServerCore", core).server.context)
+    metric, remedy = "consul.agent.tls.ca.expiry", "run `proconsul tls ca rotate`"
+    agent.certificates.uses.append(Use("agent CA", metric, remedy, lambda: tls.authority_pems[0]))
+    identity, source = agent.settings.identity, config.addresses.rpc_bind[0]
+    return CertificateRenewer(core, identity, Path(config.data_dir), source, reload, issue)

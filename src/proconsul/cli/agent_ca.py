@@ -1,0 +1,165 @@
+"""`tls ca status`, `tls ca rotate` and `tls cert revoke`, for the managed CA of the agents."""
+
+from __future__ import annotations
+
+import json
+import time
+from typing import Any
+
+from proconsul.cli.client import ApiError, Client
+from proconsul.cli.command import API_FLAGS, CLIENT_FLAGS, Command, connect, out
+from proconsul.cli.errors import CommandError, UsageError, error_prefix
+from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag, strings_flag
+
+PATH = "/v1/operator/agent-ca"
+POLL_S = 0.5
+REPORT_AFTER_S = 6.0
+"""Agents usually confirm a phase within this time, and are not worth naming."""
+ROWS_MAX = 20
+
+_PHASES = {
+    "trust": "Phase 1 of 3: agents learn to trust the new root.",
+    "reissue": "Phase 2 of 3: agents get new keys and certificates.",
+    "retire": "Phase 3 of 3: agents stop trusting the old root.",
+    "stable": "No rotation is in progress.",
+}
+_LEFT_BEHIND = (
+    "A skipped agent catches up when it returns, unless you run `proconsul tls cert revoke`. The"
+    " servers of a skipped datacenter need a new invitation."
+)
+
+
+def _rows(title: str, rows: list[dict[str, str]]) -> str:
+    return "\n".join([title, *(f"  {row['Name']} {row['Reason']}" for row in rows)])
+
+
+def _show(status: Any) -> None:
+    out(f"Trusted roots: {', '.join(root[:16] for root in status['Roots'])}")
+    out(f"Agents that have confirmed: {status['Confirmed']}")
+    if status["Waiting"]:
+        out(_rows("Waiting for:", status["Waiting"]))
+    if status["Skipped"]:
+        out(_rows("Skipped:", status["Skipped"]))
+        out(_LEFT_BEHIND)
+
+
+def _status(parsed: Parsed) -> int:
+    with error_prefix("Error reading the agents' CA"):
+        status = connect(parsed).get(PATH)
+    out(_PHASES[status["Phase"]])
+    _show(status)
+    return 2 if status["Waiting"] or status["Skipped"] else 0
+
+
+def _rotate(parsed: Parsed) -> int:
+    client, skip = connect(parsed), ",".join(parsed["skip"])
+    with error_prefix("Error rotating the agents' CA"):
+        status = client.get(PATH)
+        if status["Phase"] == "stable":
+            query = {"replaces": status["Roots"][0], "skip": skip}
+            if not json.loads(client.put(f"{PATH}/rotate", query=query)):
+                raise CommandError("the root has just changed; see `proconsul tls ca status`")
+            out("The rotation has started. It continues if this command is interrupted.")
+        else:
+            if skip:
+                client.put(f"{PATH}/rotate", query={"skip": skip})
+            out("Resuming the rotation that is in progress.")
+    if parsed["detach"]:
+        return 0
+    old = status["Roots"][:-1] if status["Phase"] != "stable" else status["Roots"]
+    status = _follow(client, time.monotonic() + parsed["timeout"])
+    if status["Roots"][0] in old:
+        raise CommandError("The rotation was lost by a promotion or a restore. Run it again.")
+    out("The rotation is complete. The old root and its intermediates are no longer trusted.")
+    _show(status)
+    return 0
+
+
+def _follow(client: Client, deadline: float) -> Any:
+    """Prints the progress until the rotation ends, also through elections. Returns the last status."""
+    phase, reported, quiet_until = "", "", 0.0
+    while True:
+        try:
+            status = client.get(PATH)
+        except ApiError as error:
+            if error.status == 403:
+                raise
+            report = f"Waiting for an answer: {error}"
+        else:
+            if status["Phase"] == "stable":
+                return status
+            if status["Phase"] != phase:
+                phase, quiet_until = status["Phase"], time.monotonic() + REPORT_AFTER_S
+                out(_PHASES[phase])
+            rows = status["Waiting"]
+            title = f"Waiting for {len(rows)}. Start them, or run this command again with -skip NAME:"
+            report = _rows(title, rows[:ROWS_MAX]) if rows else ""
+        now = time.monotonic()
+        if now >= deadline:
+            raise CommandError(
+                f"The rotation is not complete, and continues without this command.\n{report}".strip()
+            )
+        if report not in ("", reported) and now >= quiet_until:
+            reported, quiet_until = report, now + REPORT_AFTER_S
+            out(report)
+        time.sleep(POLL_S)
+
+
+def _revoke(parsed: Parsed) -> int:
+    if not parsed["node"]:
+        raise UsageError("Must specify the agent with -node")
+    with error_prefix("Error revoking the agent"):
+        connect(parsed).put(f"{PATH}/revoke", query={"node": parsed["node"]})
+    out(
+        f"{parsed['node']} gets no further certificate. Its present one is accepted until it expires,"
+        " or until you run `proconsul tls ca rotate`."
+    )
+    return 0
+
+
+STATUS = Command(
+    usage="""
+Usage: proconsul tls ca status [options]
+
+  Shows the roots of the agents' managed CA, the phase of a rotation, and the agents and
+  datacenters that have not followed. If there are any, the exit status is 2. It needs
+  operator = "read".
+
+      $ proconsul tls ca status""",
+    run=_status,
+    flags=CLIENT_FLAGS,
+)
+
+ROTATE = Command(
+    usage="""
+Usage: proconsul tls ca rotate [options]
+
+  Replaces the agents' managed CA, and the key and certificate of every agent, in all
+  datacenters and without restarts. The servers do the work. If a rotation is in progress,
+  the command follows that one. It needs operator = "write".
+
+      $ proconsul tls ca rotate
+
+  It waits for every agent. To go on without a dead agent and a dead datacenter:
+
+      $ proconsul tls ca rotate -skip dc1/web7 -skip dc3""",
+    run=_rotate,
+    flags=(
+        *CLIENT_FLAGS,
+        bool_flag("detach", "Start the rotation, and do not wait for its end."),
+        strings_flag("skip", "A DATACENTER or DATACENTER/NODE not to wait for. May be repeated."),
+        duration_flag("timeout", "How long to follow the rotation.", 600.0),
+    ),
+)
+
+REVOKE = Command(
+    usage="""
+Usage: proconsul tls cert revoke [options]
+
+  Stops the managed CA from renewing the certificate of a lost or retired machine. Only a
+  new invitation lets it in again. It needs operator = "write".
+
+      $ proconsul tls cert revoke -node web7""",
+    run=_revoke,
+    flags=(*API_FLAGS, string_flag("node", "The name of the agent.")),
+)

@@ -1,0 +1,34 @@
+"""`/v1/operator/agent-ca`: the state of the agents' managed CA, its rotation, and revoking an agent."""
+
+from __future__ import annotations
+
+import msgspec
+
+from proconsul.domain.agent_ca import RevokeRequest, RotateRequest
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.interfaces.http.api import HttpApi
+from proconsul.interfaces.http.errors import bad_request
+from proconsul.interfaces.http.query import ApiRequest
+from proconsul.net.http import Response
+from proconsul.rpc import methods
+
+
+async def status(api: HttpApi, req: ApiRequest) -> Response:
+    """GET /v1/operator/agent-ca"""
+    out = await api.agent.rpc(methods.AGENT_CA_STATUS, DCSpecificRequest(**api.write_options(req)))
+    return api.json(req, msgspec.to_builtins(out))
+
+
+async def rotate(api: HttpApi, req: ApiRequest) -> Response:
+    """PUT /v1/operator/agent-ca/rotate with `?replaces`, and with names in `?skip`, separated by commas"""
+    skip = tuple(filter(None, req.first("skip").split(",")))
+    if not req.first("replaces") and not skip:
+        raise bad_request("Bad request: Must specify ?replaces with the ID of the root, or ?skip")
+    request = RotateRequest(replaces=req.first("replaces"), skip=skip, **api.write_options(req))
+    return api.json(req, await api.agent.rpc(methods.AGENT_CA_ROTATE, request))
+
+
+async def revoke(api: HttpApi, req: ApiRequest) -> Response:
+    """PUT /v1/operator/agent-ca/revoke with `?node`"""
+    request = RevokeRequest(node=req.first("node"), **api.write_options(req))
+    return api.json(req, await api.agent.rpc(methods.AGENT_CA_REVOKE, request))
