@@ -32,7 +32,7 @@ from proconsul.util.throttle import LogDeduplicator
 
 log = logging.getLogger("proconsul.agent.certificates")
 
-RENEW_AT_SHARE = (0.4, 0.55)
+RENEW_AT_SHARE = (0.4, 0.5)
 """The range spreads the agents' renewals, and ends before `CertificateWatch` warns."""
 RESCUE_AT_SHARE = 0.8
 RETRY_S_MIN, RETRY_S_MAX = 0.5, 10.0
@@ -203,4 +203,6 @@ class CertificateRenewer:
         with suppress(ProconsulError):  # another server may be able to sign
             issued = self._issue(claims_of(chain).name, agent_ca.signing_request(key))
             await self._install(key, Issued(issued.certificate, self._bundle))
-            log.warning("this server has extended its own certificate, which was not renewed in time")
+            log.warning(
+                "this server has extended its own certificate, which was not renewed in time"
+            )

@@ -92,7 +92,9 @@ def _follow(client: Client, deadline: float) -> Any:
                 phase, quiet_until = status["Phase"], time.monotonic() + REPORT_AFTER_S
                 out(_PHASES[phase])
             rows = status["Waiting"]
-            title = f"Waiting for {len(rows)}. Start them, or run this command again with -skip NAME:"
+            title = (
+                f"Waiting for {len(rows)}. Start them, or run this command again with -skip NAME:"
+            )
             report = _rows(title, rows[:ROWS_MAX]) if rows else ""
         now = time.monotonic()
         if now >= deadline:

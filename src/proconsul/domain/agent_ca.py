@@ -233,6 +233,8 @@ class Progress(GoStruct, frozen=True):
     done: tuple[str, ...] = ()
     waiting: tuple[tuple[str, str], ...] = ()
     """Nodes with their status in gossip."""
+    gone: tuple[str, ...] = ()
+    """Nodes that have left or are revoked. Nobody waits for them."""
 
 
 class Awaited(GoStruct, frozen=True):

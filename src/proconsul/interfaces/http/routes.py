@@ -5,6 +5,7 @@ from __future__ import annotations
 from proconsul.agent.agent import Agent
 from proconsul.interfaces.http import (
     agent,
+    agent_ca,
     agent_services,
     catalog,
     config,
@@ -17,7 +18,6 @@ from proconsul.interfaces.http import (
     invitations,
     kv,
     operator,
-    agent_ca,
     ops,
     pprof,
     prepared_query,

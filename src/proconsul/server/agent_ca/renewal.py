@@ -126,24 +126,24 @@ class AgentRegistry:
         return True
 
     async def progress(self, _request: DCSpecificRequest, _call: Call) -> Progress:
-        """Lists the members that have confirmed the step and those that have not, except revoked ones."""
+        """Lists the members that have confirmed the step and those that have not."""
         await self._context.consistent_read()
         metadata = self._context.store.metadata
         if (state := metadata.get(AGENT_CA).value) is None:
             return Progress()
-        trust, done, waiting = state.trust, [], []
+        trust, done, waiting, gone = state.trust, [], [], []
         for member in self._lan.members():
             node = member.name.lower()
             record = metadata.get(AGENTS, node).value
             if member.status is MemberStatus.LEFT or (record is not None and not record.key_ids):
-                continue
-            if record is not None and record.step == trust.step:
+                gone.append(node)
+            elif record is not None and record.step == trust.step:
                 done.append(node)
             else:
                 waiting.append((node, str(member.status)))
             await checkpoint()
         has_signer = state.signer(trust.roots[-1]) is not None
-        return Progress(trust, has_signer, tuple(done), tuple(sorted(waiting)))
+        return Progress(trust, has_signer, tuple(done), tuple(sorted(waiting)), tuple(gone))
 
     async def forget_old(self) -> None:
         """A leader routine that deletes the records of agents that are long gone."""

@@ -76,7 +76,8 @@ class Rotation:
         known = {*reports, *trust.skipped} - {self._context.datacenter}
         for datacenter, report in reports.items():
             if isinstance(report, Progress):
-                known |= {f"{datacenter}/{node}" for node in (*report.done, *dict(report.waiting))}
+                nodes = (*report.done, *report.gone, *dict(report.waiting))
+                known |= {f"{datacenter}/{node}" for node in nodes}
         if unknown := sorted(skip - known):
             raise DomainError(
                 f"cannot skip {', '.join(unknown)}: name a secondary datacenter or DATACENTER/NODE,"
@@ -125,7 +126,8 @@ class Rotation:
         if _evaluate(trust, await self._progress(trust)).waiting:
             return
         state = await update_state(
-            self._context, lambda now: now.with_trust(trust.advanced()) if now.trust == trust else now
+            self._context,
+            lambda now: now.with_trust(trust.advanced()) if now.trust == trust else now,
         )
         log.info("rotation of the agents' CA: phase=%s", state.trust.phase)
 
@@ -142,7 +144,9 @@ class Rotation:
 
         # Gossip forgets a dead datacenter after a while, but only the operator may leave it behind.
         signing = {signer.datacenter for signer in trust.signers if not signer.revoked}
-        names = sorted({*signing, *self._router.datacenters()} - self._context.roles.current.removed)
+        names = sorted(
+            {*signing, *self._router.datacenters()} - self._context.roles.current.removed
+        )
         return dict(zip(names, await asyncio.gather(*map(ask, names)), strict=True))
 
 

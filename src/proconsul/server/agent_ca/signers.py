@@ -125,7 +125,9 @@ class Signers:
             if any(other.key_id == new.key_id for other in known):
                 return state
             if sum(replace(other, key_id=new.key_id) == new for other in known) >= SIGNERS_MAX:
-                raise DomainError(f"{datacenter} has too many signers; run: proconsul tls ca rotate")
+                raise DomainError(
+                    f"{datacenter} has too many signers; run: proconsul tls ca rotate"
+                )
             return state.with_trust(replace(state.trust, signers=(*known, new)))
 
         state = await update_state(context, change)

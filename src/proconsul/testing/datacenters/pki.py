@@ -16,11 +16,11 @@ import msgspec
 
 from proconsul.cluster import tls_files
 from proconsul.domain.agent_ca import AgentName, Issued
-from proconsul.util import defaults
 from proconsul.pki import agent_ca, certs
 from proconsul.testing.datacenters.api import Api
 from proconsul.testing.datacenters.spec import AclSpec, Host
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, until
+from proconsul.util import defaults
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,8 +45,6 @@ class Pki:
         self.gossip_key = base64.b64encode(os.urandom(32)).decode()
         self._root = agent_ca.create_root(1, datetime.now(UTC))
         self._managed: dict[str, AgentKeys] = {}
-        self.first_ttl_s = defaults.AGENT_CERT_TTL_S
-        """The lifetime of the certificates from `enrol`."""
 
     def enrol(self, host: Host, data: Path) -> None:
         """Gives a host its first certificate of the managed CA, as an invitation would."""
@@ -57,7 +55,9 @@ class Pki:
         root, key = self._root, agent_ca.new_key()
         name = AgentName(host.datacenter.name, host.name, host.is_server, (host.lan,))
         request, now = agent_ca.signing_request(key), datetime.now(UTC)
-        chain = agent_ca.sign_agent(root, name, defaults.DOMAIN, request, now, self.first_ttl_s)
+        chain = agent_ca.sign_agent(
+            root, name, defaults.DOMAIN, request, now, defaults.AGENT_CERT_TTL_S
+        )
         tls_files.install(data, key, Issued(chain, root.certificate))
         if host.is_server and host.is_primary:  # any of them may be the first leader
             tls_files.write(data / tls_files.FIRST_CA_FILE, msgspec.json.encode(root).decode())
