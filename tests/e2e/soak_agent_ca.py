@@ -1,4 +1,4 @@
-"""The agents' CA with three servers in each datacenter and default timing, while leaders and machines fail."""
+"""The agents' CA with three servers per datacenter and default timing, while leaders and machines fail."""
 
 from __future__ import annotations
 

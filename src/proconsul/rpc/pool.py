@@ -184,6 +184,8 @@ class ConnectionPool:
         connection = PooledConnection(cast("PushStream", stream), loop.time(), IDLE_STREAMS_MAX)
         again = key in self._broken or key in self._connections
         self._broken.pop(key, None)
+        if (replaced := self._connections.get(key)) is not None:
+            self._retired.append(replaced)  # its socket may still be open
         self._connections[key] = connection
         if again and self._on_reconnected is not None:
             self._on_reconnected(to)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime, timedelta
-from functools import partial
+from functools import partial, wraps
 from pathlib import Path
 
 import pytest
@@ -41,6 +42,7 @@ from proconsul.runtime.scope import TaskScope
 from proconsul.server.agent_ca import rotation, signers, signing
 from proconsul.server.context import ServerContext
 from proconsul.telemetry.metrics import Metrics
+from proconsul.testing.ports import free_port
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
 
@@ -64,13 +66,6 @@ class Agents:
         self.cores: dict[str, ServerCore | ClientCore] = {}
         self.contexts: dict[str, ServerContext] = {}
         self.scopes: dict[str, TaskScope] = {}
-
-    async def __aenter__(self) -> None:
-        await self.start("dc1")
-
-    async def __aexit__(self, *_: object) -> None:
-        for node in list(self.scopes):
-            await self.stop(node)
 
     def enrol(self, node: str, signer: Signer | None = None, age_s: float = 0) -> None:
         is_server, signer = node.startswith("dc"), signer or self.root
@@ -96,8 +91,11 @@ class Agents:
             self.enrol(node)
         core: ServerCore | ClientCore
         if node.startswith("dc"):
-            own, wan = identity(node, datacenter=node), gossip(f"{node}.{node}")
+            own, address = identity(node, datacenter=node), (LOOPBACK, free_port())
+            wan = replace(gossip(f"{node}.{node}"), bind=address)
             config = server_config(node, data, identity=own, wan=wan, tls=tls, bootstrap=True)
+            if node in self.contexts:
+                config = self.contexts[node].config
             core = ServerCore(replace(config, agent_ca=True), metrics, CallLimit(metrics))
             self.contexts[node] = core.server.context
             issue = partial(signing.issue, core.server.context)
@@ -161,151 +159,177 @@ def agents(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Agents:
     return Agents(tmp_path)
 
 
+def with_primary(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
+    async def run(agents: Agents, **others: object) -> None:
+        try:
+            await agents.start("dc1")
+            await test(agents, **others)
+        finally:
+            for node in list(agents.scopes):
+                await agents.stop(node)
+
+    return wraps(test)(lambda **fixtures: asyncio.run(run(**fixtures)))
+
+
+@with_primary
 async def test_a_renewal_keeps_the_name_and_the_old_key_ends_when_the_new_one_is_used(
     agents: Agents,
 ) -> None:
-    async with agents:
-        first = signed_by(agents.root, WEB)
-        second = await agents.renew(first)
-        await agents.renew(first)  # as if a repeated request had been delayed
-        assert claims_of(await agents.renew(second)).name == claims_of(first).name
-        with pytest.raises(ProconsulError, match="replaced by a newer one"):
-            await agents.renew(first)
+    first = signed_by(agents.root, WEB)
+    second = await agents.renew(first)
+    await agents.renew(first)  # as if a repeated request had been delayed
+    assert claims_of(await agents.renew(second)).name == claims_of(first).name
+    with pytest.raises(ProconsulError, match="replaced by a newer one"):
+        await agents.renew(first)
 
 
+@with_primary
 async def test_a_client_gets_no_other_name_and_no_intermediate(agents: Agents) -> None:
-    async with agents:
-        own = signed_by(agents.root, WEB)
-        await agents.renew(own)
-        (chain, key), now = split_key(own), datetime.now(UTC)
-        as_ca = Signer(agents.root.root, "", chain, chain, key)
-        stranger, request = agent_ca.create_root(1, now), agent_ca.signing_request(key)
-        for name in (AgentName("dc1", "web", True), AgentName("dc1", "db")):
-            for signer in (as_ca, stranger, replace(stranger, chain=agents.root.certificate)):
-                forged = agent_ca.sign_agent(signer, name, "consul", request, now, DAY_S) + key
-                with pytest.raises(ProconsulError, match="no trusted signer"):
-                    await agents.renew(forged)
-                with pytest.raises(ProconsulError, match="needs a server's certificate"):
-                    await agents.intermediate(forged)
-        servers, _ = split_key(signed_by(agents.root, AgentName("dc1", "s2", True)))
-        with pytest.raises(ProconsulError, match="not signed by the key"):
-            await agents.renew(servers + key)
-        with pytest.raises(ProconsulError, match="other datacenters"):
-            await agents.renew(signed_by(agents.root, AgentName("dc2", "web")))
-        with pytest.raises(ProconsulError, match="needs a server's certificate"):
-            await agents.intermediate(own)
+    own = signed_by(agents.root, WEB)
+    await agents.renew(own)
+    (chain, key), now = split_key(own), datetime.now(UTC)
+    as_ca = Signer(agents.root.root, "", chain, chain, key)
+    stranger, request = agent_ca.create_root(1, now), agent_ca.signing_request(key)
+    for name in (AgentName("dc1", "web", True), AgentName("dc1", "db")):
+        for signer in (as_ca, stranger, replace(stranger, chain=agents.root.certificate)):
+            forged = agent_ca.sign_agent(signer, name, "consul", request, now, DAY_S) + key
+            with pytest.raises(ProconsulError, match="no trusted signer"):
+                await agents.renew(forged)
+            with pytest.raises(ProconsulError, match="needs a server's certificate"):
+                await agents.intermediate(forged)
+    servers, _ = split_key(signed_by(agents.root, AgentName("dc1", "s2", True)))
+    with pytest.raises(ProconsulError, match="not signed by the key"):
+        await agents.renew(servers + key)
+    with pytest.raises(ProconsulError, match="other datacenters"):
+        await agents.renew(signed_by(agents.root, AgentName("dc2", "web")))
+    with pytest.raises(ProconsulError, match="needs a server's certificate"):
+        await agents.intermediate(own)
 
 
+@with_primary
 async def test_a_revoked_agent_needs_a_newer_certificate(agents: Agents) -> None:
-    async with agents:
-        own = await agents.renew(signed_by(agents.root, WEB))
-        await agents.cores["dc1"].call(methods.AGENT_CA_REVOKE, RevokeRequest(node="Web"))
-        with pytest.raises(ProconsulError, match="is revoked"):
-            await agents.renew(own)
-        await agents.renew(signed_by(agents.root, WEB, age_s=-2))
+    own = await agents.renew(signed_by(agents.root, WEB))
+    await agents.cores["dc1"].call(methods.AGENT_CA_REVOKE, RevokeRequest(node="Web"))
+    with pytest.raises(ProconsulError, match="is revoked"):
+        await agents.renew(own)
+    await agents.renew(signed_by(agents.root, WEB, age_s=-2))
 
 
+@with_primary
 async def test_a_client_renews_a_certificate_that_has_expired(agents: Agents) -> None:
-    async with agents:
-        agents.enrol("web", age_s=90 * DAY_S)
-        await agents.start("web")
-        assert await agents.cores["web"].call(methods.AGENT_CA_STATUS, DCSpecificRequest())
+    agents.enrol("web", age_s=90 * DAY_S)
+    await agents.start("web")
+    assert await agents.cores["web"].call(methods.AGENT_CA_STATUS, DCSpecificRequest())
 
 
+@with_primary
 async def test_a_certificate_from_a_leader_with_a_wrong_clock_is_not_installed(
     agents: Agents, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async with agents:
-        context = agents.contexts["dc1"]
-        monkeypatch.setattr(context, "unix_ns", lambda: ServerContext.unix_ns() + DAY_S * 10**9)
-        agents.enrol("web", age_s=0.7 * DAY_S)
-        starting = asyncio.ensure_future(agents.start("web"))
-        await until(lambda: "compare the clocks" in caplog.text)
-        monkeypatch.setattr(context, "unix_ns", lambda: ServerContext.unix_ns() + 1800 * 10**9)
-        await starting
+    context = agents.contexts["dc1"]
+    monkeypatch.setattr(context, "unix_ns", lambda: ServerContext.unix_ns() + DAY_S * 10**9)
+    agents.enrol("web", age_s=0.7 * DAY_S)
+    starting = asyncio.ensure_future(agents.start("web"))
+    await until(lambda: "compare the clocks" in caplog.text)
+    monkeypatch.setattr(context, "unix_ns", lambda: ServerContext.unix_ns() + 1800 * 10**9)
+    await starting
 
 
+@with_primary
 async def test_a_rotation_waits_for_an_agent_that_catches_up_after_it_was_skipped(
     agents: Agents,
 ) -> None:
-    async with agents:
-        await agents.start("web")
-        await agents.scopes["web"].aclose()
-        await agents.rotate()
-        status = await agents.cores["dc1"].call(methods.AGENT_CA_STATUS, DCSpecificRequest())
-        assert status.phase is Phase.TRUST
-        assert "dc1/web" in [row.name for row in status.waiting]
-        with pytest.raises(ProconsulError, match="cannot skip dc1, dc1/wbe"):
-            await agents.rotate("dc1/wbe", "dc1")
-        await agents.stop("web")
-        for _ in range(2):
-            await agents.rotate("dc1/web")
-            await agents.rotated()
-        await agents.start("web")
-        assert agents.bundle("web") == agents.state().trust.bundle
-
-
-async def test_a_rotation_ends_open_connections_of_old_certificates(agents: Agents) -> None:
-    async with agents:
-        agents.enrol("thief")
-        pool = ConnectionPool(DirectDialer(TlsContexts(agents.tls("thief"))), Metrics())
-        server = agents.cores["dc1"].router.servers("dc1")[0].destination
-        deadline = asyncio.get_running_loop().time() + 60
-        assert await pool.ping(server, deadline)
-        await agents.rotate()
+    await agents.start("web")
+    await agents.scopes["web"].aclose()
+    await agents.rotate()
+    status = await agents.cores["dc1"].call(methods.AGENT_CA_STATUS, DCSpecificRequest())
+    assert status.phase is Phase.TRUST
+    assert "dc1/web" in [row.name for row in status.waiting]
+    with pytest.raises(ProconsulError, match="cannot skip dc1, dc1/wbe"):
+        await agents.rotate("dc1/wbe", "dc1")
+    await agents.stop("web")
+    for _ in range(2):
+        await agents.rotate("dc1/web")
         await agents.rotated()
-        assert not await pool.ping(server, deadline)
-        assert not await pool.ping(server, deadline)  # on a new connection
-        await pool.aclose()
-        with pytest.raises(ProconsulError, match="no trusted signer"):
-            await agents.renew(signed_by(agents.root, WEB))
+    await agents.start("web")
+    assert agents.bundle("web") == agents.state().trust.bundle
 
 
+@with_primary
+async def test_a_rotation_ends_open_connections_of_old_certificates(agents: Agents) -> None:
+    agents.enrol("thief")
+    pool = ConnectionPool(DirectDialer(TlsContexts(agents.tls("thief"))), Metrics())
+    server = agents.cores["dc1"].router.servers("dc1")[0].destination
+    deadline = asyncio.get_running_loop().time() + 60
+    assert await pool.ping(server, deadline)
+    await agents.rotate()
+    await agents.rotated()
+    assert not await pool.ping(server, deadline)
+    assert not await pool.ping(server, deadline)  # on a new connection
+    await pool.aclose()
+    with pytest.raises(ProconsulError, match="no trusted signer"):
+        await agents.renew(signed_by(agents.root, WEB))
+
+
+@with_primary
 async def test_a_removed_datacenter_gets_no_intermediate_under_any_name(agents: Agents) -> None:
-    async with agents:
-        await agents.start("dc2")
-        (stolen,) = agents.state("dc2").signers
-        assert stolen.key != agents.root.key
-        removed = Roles().with_removal("dc2", removed=True)
-        for roles in (removed, removed.with_removal("dc2", removed=False)):
-            await agents.contexts["dc1"].update_record(ROLES, lambda _: roles)  # noqa: B023 - awaited
-            for datacenter in ("dc2", "dc3"):
-                with pytest.raises(ProconsulError, match="not removed"):
-                    await agents.intermediate(signed_by(stolen, AgentName(datacenter, "s", True)))
-            await until(lambda: any(signer.revoked for signer in agents.state().trust.signers))
+    await agents.start("dc2")
+    (stolen,) = agents.state("dc2").signers
+    assert stolen.key != agents.root.key
+    removed = Roles().with_removal("dc2", removed=True)
+    for roles in (removed, removed.with_removal("dc2", removed=False)):
+        await agents.contexts["dc1"].update_record(ROLES, lambda _: roles)  # noqa: B023 - awaited
+        for datacenter in ("dc2", "dc3"):
+            with pytest.raises(ProconsulError, match="not removed"):
+                await agents.intermediate(signed_by(stolen, AgentName(datacenter, "s", True)))
+        await until(lambda: any(signer.revoked for signer in agents.state().trust.signers))
 
 
 @pytest.mark.parametrize("phase", list(Phase))
+@with_primary
 async def test_a_new_primary_finishes_the_rotation_without_the_old_one(
     agents: Agents, phase: Phase
 ) -> None:
-    async with agents:
-        await agents.start("dc2")
-        await agents.scopes["dc1"].aclose()  # so the primary advances only by this test
-        if phase is not Phase.STABLE:
-            await agents.rotate()
-        while agents.state().trust.phase is not phase:
-            await until(lambda: agents.state("dc2").trust == agents.state().trust)
-            await signing.update_state(
-                agents.contexts["dc1"], lambda state: state.with_trust(state.trust.advanced())
-            )
-        await until(lambda: agents.state("dc2").trust.phase is phase)
-        await agents.stop("dc1")
-        promoted = Roles().promoted(Promotion(1, 0, "dc2", "dc1", forced=True))
-        await agents.contexts["dc2"].update_record(ROLES, lambda _: promoted)
-        await until(lambda: agents.contexts["dc2"].config.identity.is_primary)
-        await agents.rotate("dc1", at="dc2")
-        await agents.rotated("dc2")
-        assert agents.bundle("dc2") == agents.state("dc2").trust.bundle
-
-
-async def test_an_old_snapshot_does_not_bring_a_retired_root_back(agents: Agents) -> None:
-    async with agents:
-        before = agents.state()
+    await agents.start("dc2")
+    await agents.scopes["dc1"].aclose()  # so the primary advances only by this test
+    if phase is not Phase.STABLE:
         await agents.rotate()
-        await agents.rotated()
-        await agents.contexts["dc1"].update_record(AGENT_CA, lambda _: before)
-        core = agents.cores["dc1"]
-        assert isinstance(core, ServerCore)
-        await core.server.leadership.reassert()
-        await until(lambda: agent_ca.oldest_generation(agents.bundle("dc1")) == 3)
+    while agents.state().trust.phase is not phase:
+        await until(lambda: agents.state("dc2").trust == agents.state().trust)
+        await signing.update_state(
+            agents.contexts["dc1"], lambda state: state.with_trust(state.trust.advanced())
+        )
+    await until(lambda: agents.state("dc2").trust.phase is phase)
+    await agents.stop("dc1")
+    promoted = Roles().promoted(Promotion(1, 0, "dc2", "dc1", forced=True))
+    await agents.contexts["dc2"].update_record(ROLES, lambda _: promoted)
+    await until(lambda: agents.contexts["dc2"].config.identity.is_primary)
+    await agents.rotate("dc1", at="dc2")
+    await agents.rotated("dc2")
+    assert agents.bundle("dc2") == agents.state("dc2").trust.bundle
+
+
+@with_primary
+async def test_an_old_snapshot_does_not_bring_a_retired_root_back(agents: Agents) -> None:
+    before = agents.state()
+    await agents.rotate()
+    await agents.rotated()
+    await agents.contexts["dc1"].update_record(AGENT_CA, lambda _: before)
+    core = agents.cores["dc1"]
+    assert isinstance(core, ServerCore)
+    await core.server.leadership.reassert()
+    await until(lambda: agent_ca.oldest_generation(agents.bundle("dc1")) == 3)
+
+
+@with_primary
+async def test_a_skipped_datacenter_returns_when_its_server_is_enrolled_again(
+    agents: Agents,
+) -> None:
+    await agents.start("dc2")
+    await agents.stop("dc2")
+    await agents.rotate("dc2")
+    await agents.rotated()
+    agents.enrol("dc2", agents.state().signers[0], age_s=-2)
+    await agents.start("dc2")
+    await until(lambda: agents.state("dc2").trust == agents.state().trust)
+    await until(lambda: agents.has_confirmed("dc2", "dc2"))
