@@ -21,6 +21,7 @@ from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.certificates import Use, agent_certificate
 from proconsul.agent.config import ClientConfig
 from proconsul.cluster.pools import make_pool
+from proconsul.cluster.role_hints import FETCH_S, RoleHints
 from proconsul.cluster.router import AREA_LAN, Router
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.server_meta import ServerMeta
@@ -29,15 +30,18 @@ from proconsul.domain import errors
 from proconsul.domain.base import encode
 from proconsul.domain.definitions import DefinitionError
 from proconsul.domain.operator import SnapshotRequest, SnapshotResponse
+from proconsul.domain.promotion import RolesRequest
+from proconsul.domain.roles import Promotion
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.transport import SocketTransport
 from proconsul.net.tls_config import TlsConfig, TlsContexts
+from proconsul.rpc import methods
 from proconsul.rpc.admission import decode_response
 from proconsul.rpc.caller import with_options
 from proconsul.rpc.cross_dc import deadline_of
 from proconsul.rpc.dependencies import Dependencies
-from proconsul.rpc.dialer import HopError
+from proconsul.rpc.dialer import Destination, HopError
 from proconsul.rpc.direct_dialer import DirectDialer
 from proconsul.rpc.limits import Rates
 from proconsul.rpc.outcome import error_for_caller, may_repeat
@@ -95,6 +99,8 @@ class ClientCore:
         self._failed_servers: dict[str, str] = {}
         """The gossip addresses of the servers that have failed and not left, by name."""
         self._failures = LogDeduplicator()
+        self._role_hints = RoleHints(self._fetch_primary)
+        self._promotion = Promotion()
         self.acl = self._token_resolver()
 
     def _lan_pool(self) -> GossipPool:
@@ -132,6 +138,15 @@ class ClientCore:
         _ = self._scope.supervise("metrics", self._measure)
         _ = self._scope.supervise("rejoin", self._rejoin)
         _ = self._scope.supervise("acl-cache", self.acl.watch_remote_rows)
+        _ = self._scope.supervise("role-hints", self._role_hints.run)
+
+    async def _fetch_primary(self, server: Destination, _digest: str) -> None:
+        method, deadline = methods.FEDERATION_ROLES, asyncio.get_running_loop().time() + FETCH_S
+        body = await self.pool.rpc(server, method.name, encode(RolesRequest()), deadline)
+        response = await decode_response(method, body)
+        if response.roles.latest >= self._promotion:
+            self._promotion = response.roles.latest
+            self.config.identity.primary_datacenter = response.primary
 
     async def _rejoin(self) -> None:
         """Looks for the failed servers while none is alive.
@@ -173,6 +188,7 @@ class ClientCore:
 
     def _event(self, event: PoolEvent) -> None:
         if isinstance(event, MemberEvent):
+            self._role_hints.members_changed(event)
             for member in event.members:
                 server = server_of(member)
                 if server is None or server.datacenter != self.config.identity.datacenter:

@@ -62,11 +62,13 @@ COMMANDS: dict[str, tuple[str, str]] = {
         "Runs a world of federated datacenters on this machine",
     ),
     "exec": (".exec:EXEC", "Executes a command on Consul nodes"),
+    "federation conflicts": (".federation.promote:CONFLICTS", "Lists what a promotion replaced"),
     "federation follow-primary": (".federation.follow:COMMAND", "Accepts a rebuilt primary"),
     "federation invitations": (".federation.invitations:LIST", "Lists the invitations"),
     "federation invite": (".federation.invitations:INVITE", "Invites machines to a datacenter"),
     "federation revoke": (".federation.invitations:REVOKE", "Revokes an invitation"),
     "federation matrix": (".federation.matrix:MATRIX", "Shows which datacenter reaches which"),
+    "federation promote": (".federation.promote:PROMOTE", "Makes a datacenter the primary"),
     "federation test": (".federation.matrix:TEST", "Tests one path hop by hop"),
     "federation status": (
         ".federation.status:COMMAND",

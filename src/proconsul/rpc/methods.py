@@ -21,6 +21,7 @@ from proconsul.domain import mesh_requests as mr
 from proconsul.domain import operator as op
 from proconsul.domain import options as o
 from proconsul.domain import prepared_query as q
+from proconsul.domain import promotion as p
 from proconsul.domain import session as ss
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
@@ -146,6 +147,13 @@ INTERNAL_SERVER_DETAILS = Method(
 INTERNAL_REPLICATION_PROBLEMS = _write(
     "Internal.ReplicationProblems", o.DCSpecificRequest, dict[str, str]
 )
+FEDERATION_ROLES = Method("Federation.Roles", p.RolesRequest, p.RolesResponse, _HERE)
+FEDERATION_INSPECT = Method("Federation.Inspect", p.PromoteRequest, p.ServerFacts, _HERE)
+FEDERATION_PROMOTE = _write("Federation.Promote", p.PromoteRequest, p.PromotionPlan)
+FEDERATION_CATCH_UP = _write("Federation.CatchUp", p.PromoteRequest, int)
+FEDERATION_PRIMARY = Method("Federation.Primary", o.DCSpecificRequest, p.PrimaryStatus)
+FEDERATION_CONFLICTS = Method("Federation.Conflicts", o.DCSpecificRequest, list[p.Conflict])
+FEDERATION_DISCARD_CONFLICTS = _write("Federation.DiscardConflicts", o.DCSpecificRequest, bool)
 OPERATOR_FOLLOW_PRIMARY = _write("Operator.FollowPrimary", o.DCSpecificRequest, bool)
 OPERATOR_RAFT_GET_CONFIGURATION = Method(
     "Operator.RaftGetConfiguration", o.DCSpecificRequest, op.RaftConfigurationResponse

@@ -27,6 +27,7 @@ from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesInFlight, rows_of
 from proconsul.server.primary.source import Primary
+from proconsul.server.promotion.fence import WriteFence
 from proconsul.server.promotion.tracker import RoleTracker
 from proconsul.server.writers import Writers
 from proconsul.state.errors import StateError
@@ -85,6 +86,7 @@ class ServerContext:
         self.primary_appeared = Signal()
         """Fires when the primary datacenter can be reached again. Retry immediately then."""
         self.roles = RoleTracker(config.identity, store)
+        self.shared_writes = WriteFence(self)
         self.primary = Primary(self)
         """The source of replication in a secondary datacenter."""
         self.call = call
@@ -96,7 +98,7 @@ class ServerContext:
         self._raft, self._readiness = raft, readiness
         self._servers_for = servers_for
         self._clock = asyncio.get_running_loop().time
-        self._in_flight = WritesInFlight(self._barrier)
+        self._in_flight = WritesInFlight(self.barrier)
         self.writers = Writers(self._in_flight)
 
     @property
@@ -157,7 +159,7 @@ class ServerContext:
         Raft's errors, those of `change`, and `DomainError` while a server of Consul is in Raft.
         """
         if not self._readiness.is_whole:
-            await self._barrier()  # a former leader's writes may not be applied here yet
+            await self.barrier()  # a former leader's writes may not be applied here yet
         while True:
             row = self.store.metadata.row(record.key(record_id))
             result = change(record.decode(row.value) if row.value else None)
@@ -171,7 +173,8 @@ class ServerContext:
             if await self.apply(MessageType.RECORD, replace(row, value=value), may_ignore=True):
                 return result
 
-    async def _barrier(self) -> None:
+    async def barrier(self) -> None:
+        """Returns once all earlier entries of the log are applied. Raises Raft's errors."""
         await self._raft.barrier(self._clock() + APPLY_S)
 
     async def apply(self, type_: MessageType, request: Any, *, may_ignore: bool = False) -> Any:

@@ -43,6 +43,7 @@ from proconsul.server.operator import peers_file
 from proconsul.server.operator.snapshots import Snapshots
 from proconsul.server.operator.status import RaftViews
 from proconsul.server.port import ServerPort
+from proconsul.server.promotion.exchange import RoleExchange
 from proconsul.server.readiness import Readiness
 from proconsul.server.routes import ServerRoutes
 from proconsul.server.subsystems import subsystems
@@ -120,8 +121,9 @@ class Server:
         )
         self.views = RaftViews(self.raft, network.gossip.servers_for)
         self.federation_port = FederationPort(self.context, network, self.routes, self.tls)
-        self.subsystems = subsystems(self)
         self.leadership = ServerLeadership(self._scope, self.readiness, self._leader_routines)
+        self.role_exchange = RoleExchange(self.context, network, self.routes)
+        self.subsystems = subsystems(self)
         self.snapshots = Snapshots(
             self.context, self.raft, self.routes, self.leadership, network.dialer
         )
@@ -152,7 +154,9 @@ class Server:
             ),
             self.routes,
             EndpointTable(
-                endpoint for subsystem in self.subsystems for endpoint in subsystem.endpoints
+                self.context.shared_writes.guard(endpoint)
+                for subsystem in self.subsystems
+                for endpoint in subsystem.endpoints
             ),
             self.metrics,
             self.context.rng,
@@ -273,6 +277,7 @@ class Server:
 
     def _member_event(self, is_wan: bool, event: PoolEvent) -> None:
         if isinstance(event, MemberEvent):
+            self.role_exchange.hints.members_changed(event)
             if is_wan:
                 self._wan_members_changed(event)
             else:

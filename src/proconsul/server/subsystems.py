@@ -19,6 +19,9 @@ from proconsul.server.federation_states.endpoints import federation_states
 from proconsul.server.intentions.endpoints import intentions
 from proconsul.server.kv.endpoints import key_value_store
 from proconsul.server.operator.endpoints import operator
+from proconsul.server.promotion.endpoints import Promotions, promotion
+from proconsul.server.promotion.handover import catch_up
+from proconsul.server.promotion.plan import Planner
 from proconsul.server.queries.endpoints import prepared_queries
 from proconsul.server.replication.endpoints import replication
 from proconsul.server.reports.endpoints import ReportRelay, reports
@@ -51,7 +54,12 @@ def subsystems(server: Server) -> list[Subsystem]:
         kind: loop for subsystem in found for kind, loop in subsystem.replicators.items()
     }
     relay, port = ReportRelay(context, network.router, server.routes), server.federation_port
+    planner = Planner(context, network.gossip, server.routes, server.role_exchange, replicators)
+    promotions = Promotions(
+        context, server.raft, planner, partial(catch_up, replicators, server.leadership.reassert)
+    )
     return [
+        promotion(context, promotions, planner, server.role_exchange),
         *found,
         replication(context, replicators),
         reports(context, relay, port, replicators, server.raft, server.views),

@@ -28,6 +28,8 @@ def render(report: dict[str, Any]) -> Iterator[str]:
     leader = "leader" if report["Leader"] else "follower"
     yield f"Seen from {report['Node']} in {report['Datacenter']} ({role}, {leader})"
     yield f"Route: {report['Route']}"
+    if promotion := report.get("Promotion"):
+        yield from _promotion(promotion)
     yield from _replication(report["Replication"])
     for certificate in report.get("Certificates", ()):
         if certificate["EndsSoon"]:
@@ -42,6 +44,19 @@ def render(report: dict[str, Any]) -> Iterator[str]:
     )
     for row in report["Datacenters"]:
         yield from _details(row)
+
+
+def _promotion(status: dict[str, Any]) -> Iterator[str]:
+    if status["Epoch"]:
+        yield f"Primary: {status['Primary']} (epoch {status['Epoch']})"
+    if (configured := status["Configured"]) != status["Primary"]:
+        yield f'  a promotion overrides primary_datacenter = "{configured}"'
+    if handover := status["Handover"]:
+        state = f"was given up: {handover['Error']}" if handover["Error"] else "is in progress"
+        yield f"The promotion of {handover['Target']} {state}"
+    if status["Conflicts"]:
+        yield f"Conflicts: {status['Conflicts']} rows differed from the new primary's, and were saved"
+        yield "  what to do: review them with `proconsul federation conflicts`"
 
 
 def _replication(status: dict[str, Any] | None) -> Iterator[str]:

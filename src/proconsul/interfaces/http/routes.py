@@ -21,6 +21,7 @@ from proconsul.interfaces.http import (
     ops,
     pprof,
     prepared_query,
+    promotion,
     session,
     txn,
     ui,
@@ -155,6 +156,9 @@ def routes() -> dict[str, Route]:
         ("/v1/operator/federation/invitation", WRITE, PUT, invitations.create),
         ("/v1/operator/federation/invitation/", WRITE, ("DELETE",), invitations.revoke),
         ("/v1/operator/federation/invitations", ROWS, GET, invitations.list_all),
+        ("/v1/operator/federation/promote/", WRITE, ("GET", "PUT"), promotion.promote),
+        ("/v1/operator/federation/primary", ROWS, GET, promotion.primary),
+        ("/v1/operator/federation/conflicts", ROWS, ("GET", "DELETE"), promotion.conflicts),
         ("/v1/operator/federation/follow-primary", WRITE, PUT, federation.follow_primary),
         ("/v1/operator/raft/transfer-leader", WRITE, POST, operator.transfer_leader),
         (

@@ -37,6 +37,9 @@ class AclBootstrap:
 
     async def bootstrap(self, request: r.ACLBootstrapRequest, _call: Call) -> t.ACLToken:
         system, rows = self._system, self._system.rows
+        await (
+            system.context.consistent_read()
+        )  # a new primary closes the bootstrap while it prepares
         if not system.is_primary:
             raise AclDisabledError
         reset_index = await self._allowed_by()

@@ -24,6 +24,7 @@ from proconsul.federation.replicator import Replicator
 from proconsul.rpc.blocking import next_change
 from proconsul.server.acl.replication import BATCH_DELETES_MAX, batches
 from proconsul.server.acl.system import AclSystem
+from proconsul.server.primary.fingerprint import ROW_ID, federation_fingerprint
 from proconsul.server.subsystem import Work
 from proconsul.state.errors import StateError
 from proconsul.state.table import POLICIES
@@ -50,6 +51,7 @@ async def initialize(system: AclSystem) -> None:
     await _ensure_policy(system)
     await _ensure_master(system)
     await _ensure_anonymous(system)
+    await _inherit_bootstrap(system)
 
 
 def leader_routines(system: AclSystem, *, is_primary: bool) -> dict[str, Work]:
@@ -144,6 +146,18 @@ async def _ensure_anonymous(system: AclSystem) -> None:
     ).hashed()
     await system.context.apply(MessageType.ACL_TOKEN_SET, r.ACLTokenBatchSetRequest([token]))
     log.info("Created ACL anonymous token from configuration")
+
+
+async def _inherit_bootstrap(system: AclSystem) -> None:
+    """Closes `acl bootstrap` in a former secondary. Replication does not copy the mark that closes it."""
+    store, anonymous = system.context.store, system.rows.token_by_secret(ANONYMOUS_SECRET).value
+    if not system.rows.can_bootstrap()[0] or anonymous is None:
+        return
+    created_ns = federation_fingerprint(store).acls_created_ns
+    has_followed = created_ns and store.connect.provider_state(ROW_ID)
+    if has_followed or created_ns < system.context.roles.current.latest.at_ns:
+        # The command needs a token. This one stays as it is.
+        await system.context.apply(MessageType.ACL_BOOTSTRAP, r.ACLTokenBootstrapRequest(anonymous))
 
 
 async def _upgrade_forever(system: AclSystem) -> None:

@@ -89,6 +89,15 @@ def stored_fingerprint(store: Store) -> Fingerprint:
     return Fingerprint(acls_created_ns=_created_ns(anonymous))
 
 
+def federation_fingerprint(store: Store) -> Fingerprint:
+    """Returns the part of the fingerprint that a promotion keeps. It replaces the roots and the servers."""
+    known = stored_fingerprint(store)
+    if store.connect.provider_state(ROW_ID):
+        return Fingerprint(known.cluster_id, acls_created_ns=known.acls_created_ns)
+    anonymous = store.acl.token_by_secret(ANONYMOUS_SECRET).value
+    return Fingerprint(known.cluster_id, acls_created_ns=_created_ns(anonymous))
+
+
 async def fetch_fingerprint(read: RpcCaller, known: Fingerprint, token: str) -> Fingerprint:
     """Returns the primary's fingerprint, comparable with `known`. Raises `ProconsulError`, `TimeoutError`.
 

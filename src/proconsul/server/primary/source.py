@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -13,6 +14,7 @@ from proconsul.rpc.caller import with_options
 from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.server.primary.fingerprint import (
     Fingerprint,
+    federation_fingerprint,
     fetch_fingerprint,
     gather_in_order,
     stored_fingerprint,
@@ -33,6 +35,10 @@ class Primary:
         self._storing = asyncio.Lock()
         self._epoch = 0
         """How often an operator has accepted another cluster."""
+        self.reconcile: Callable[[str], Awaitable[None]] | None = None
+        """Gets the token, and has to succeed before anything is copied. It saves conflicts (ADR 22)."""
+        self._reconciling = asyncio.Lock()
+        self._expected: object = None
 
     @property
     def datacenter(self) -> str:
@@ -50,6 +56,25 @@ class Primary:
         return ReplicationSource(context.config.replication_token, context.primary_appeared, verify)
 
     async def verify(self, token: str, filtered_by: FilteredResource | None = None) -> object:
+        """Does the same as `check`, and returns only once our rows may be replaced."""
+        if self.reconcile is not None:
+            async with self._reconciling:
+                await self.reconcile(token)
+        return await self.check(token, filtered_by)
+
+    async def expect_promoted(self) -> None:
+        """Accepts a primary with other servers and CA roots, but only with the same trust domain and ACLs."""
+        context = self._context
+        # Failed attempts do not write again, unless a snapshot was restored.
+        attempt = context.roles.current.latest, context.store.connect.roots().watch.generation
+        async with self._storing:
+            if attempt != self._expected:
+                await context.apply(
+                    MessageType.CONNECT_CA, federation_fingerprint(context.store).command()
+                )
+                self._expected = attempt
+
+    async def check(self, token: str, filtered_by: FilteredResource | None = None) -> object:
         """Checks the cluster and the token. Returns a value that changes when either of them does.
 
         Raises `ForeignPrimaryError`, other `ProconsulError`s, or `TimeoutError`.

@@ -5,6 +5,9 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any
 
+from msgspec import to_builtins
+
+from proconsul.server.promotion.endpoints import primary_status
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.replicator import FOREIGN_PRIMARY, remedy_for
 from proconsul.rpc import methods
@@ -18,13 +21,18 @@ if TYPE_CHECKING:
 
 async def federation_status(server: Server, token: str) -> dict[str, Any]:
     """Returns the whole report. A follower asks the leader with the caller's `token`."""
+    report = await _with_replication(server, token)
+    return {**report, "Promotion": to_builtins(primary_status(server.context))}
+
+
+async def _with_replication(server: Server, token: str) -> dict[str, Any]:
     if server.config.identity.is_primary:
         return await server.federation_port.report()
     report, found = await gather_in_order(server.federation_port.report(), _problems(server, token))
     return {
         **report,
         "Healthy": report["Healthy"] and not found,
-        "Replication": {**report["Replication"], "Problems": found},
+        "Replication": report["Replication"] and {**report["Replication"], "Problems": found},
     }
 
 

@@ -1,0 +1,64 @@
+"""Notices in gossip that a server knows of a promotion or a removal (ADR 22).
+
+Anybody with the gossip key can forge a tag, so a tag is only a reason to ask that server. The response is
+believed because we dialled the server and verified its certificate.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from itertools import islice
+
+from proconsul.cluster.server_members import server_of
+from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
+from proconsul.rpc.dialer import Destination
+from proconsul.runtime.scope import run_concurrently
+from proconsul.runtime.time_limit import wait_for_event
+from proconsul.util.errors import ProconsulError
+
+log = logging.getLogger("proconsul.federation")
+
+ROLES_TAG = "roles"
+"""A digest of a server's roles. It is missing until a datacenter is promoted or removed."""
+FETCH_S = 4.0
+FETCHES_MAX = 16
+RETRY_S = 0.5
+
+
+class RoleHints:
+    """Awaits `fetch(server, digest)` for each server that appears with the tag, until that succeeds."""
+
+    def __init__(self, fetch: Callable[[Destination, str], Awaitable[None]]) -> None:
+        self._fetch = fetch
+        self._pending: dict[str, tuple[Destination, str]] = {}
+        self._added = asyncio.Event()
+
+    def members_changed(self, event: MemberEvent) -> None:
+        """Takes an event of either pool."""
+        is_alive = event.kind in (MemberEventKind.JOIN, MemberEventKind.UPDATE)
+        for member in event.members:
+            self._pending.pop(member.name, None)
+            if is_alive and ROLES_TAG in member.tags and (server := server_of(member)):
+                self._pending[member.name] = server.destination, member.tags[ROLES_TAG]
+                self._added.set()
+
+    async def run(self) -> None:
+        """Fetches until it is cancelled."""
+        while True:
+            await wait_for_event(self._added, RETRY_S if self._pending else None)
+            self._added.clear()
+            batch = list(islice(self._pending.items(), FETCHES_MAX))
+            await run_concurrently("role-hints", (self._try(*item) for item in batch))
+
+    async def _try(self, name: str, hint: tuple[Destination, str]) -> None:
+        try:
+            await self._fetch(*hint)
+        except (ProconsulError, TimeoutError) as error:
+            log.debug("failed to fetch the roles of the datacenters from %s: %s", name, error)
+            if name in self._pending:
+                self._pending[name] = self._pending.pop(name)  # the others are tried first
+        else:
+            if self._pending.get(name) is hint:
+                del self._pending[name]

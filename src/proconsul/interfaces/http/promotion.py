@@ -1,0 +1,49 @@
+"""The routes below `/v1/operator/federation` that change the primary datacenter (ADR 22)."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec import Raw, to_builtins
+
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.domain.promotion import Conflict, PromoteRequest
+from proconsul.interfaces.http.api import HttpApi
+from proconsul.interfaces.http.errors import HttpError, bad_request
+from proconsul.interfaces.http.json_body import Rows
+from proconsul.interfaces.http.query import ApiRequest, parse_bool
+from proconsul.net.http import Response
+from proconsul.rpc import methods
+
+
+async def promote(api: HttpApi, req: ApiRequest) -> Response:
+    """GET /v1/operator/federation/promote/:dc returns the plan. PUT carries it out, or fails with 409."""
+    target = req.required_rest("Missing datacenter name").lower()
+    force = parse_bool(req.first("force") or "true") if req.has("force") else False
+    if force is None or req.has("dry-run"):
+        raise bad_request("The only parameter is force=true or force=false. For a dry run, use GET")
+    dry_run = req.request.method != "PUT"
+    request = PromoteRequest(target=target, force=force, dry_run=dry_run, token=api.token(req))
+    plan = await api.agent.rpc(methods.FEDERATION_PROMOTE, request)
+    if plan.refusals and not dry_run:
+        raise HttpError(409, "\n".join(plan.refusals))
+    return api.json(req, to_builtins(plan))
+
+
+async def primary(api: HttpApi, req: ApiRequest) -> Response:
+    """GET /v1/operator/federation/primary"""
+    request = DCSpecificRequest(datacenter=api.datacenter(req), token=api.token(req))
+    return api.json(req, to_builtins(await api.agent.rpc(methods.FEDERATION_PRIMARY, request)))
+
+
+async def conflicts(api: HttpApi, req: ApiRequest) -> Response:
+    """GET and DELETE /v1/operator/federation/conflicts"""
+    request = DCSpecificRequest(datacenter=api.datacenter(req), token=api.token(req))
+    if req.request.method == "DELETE":
+        return api.json(req, await api.agent.rpc(methods.FEDERATION_DISCARD_CONFLICTS, request))
+    found = await api.agent.rpc(methods.FEDERATION_CONFLICTS, request)
+    return api.json(req, Rows(found, _view))
+
+
+def _view(conflict: Conflict) -> dict[str, Any]:
+    return {**to_builtins(conflict), "Row": Raw(conflict.row or "null")}
