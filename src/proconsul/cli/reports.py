@@ -5,11 +5,25 @@ from __future__ import annotations
 import textwrap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from proconsul.cli.command import columnize
+from proconsul.cli.command import Command, columnize
 from proconsul.cli.errors import UsageError
 from proconsul.config.goflags import Flag, FlagError, Parsed, parse
 
 LINE_CHARS = 100
+
+
+def only_argument(command: Command, parsed: Parsed, what: str) -> str:
+    """Returns the only argument, and adds the options that follow it to `parsed`."""
+    try:
+        trailing = parse(command.flags, parsed.args[1:])
+    except FlagError as error:
+        raise UsageError(str(error)) from None
+    if not parsed.args or trailing.args:
+        raise UsageError(f"Name exactly one {what}")
+    if trailing.given.keys() & parsed.given.keys():
+        raise UsageError(f"Put the options either before or after the {what}")
+    parsed.given.update(trailing.given)
+    return parsed.args[0]
 
 
 def two_ends(parsed: Parsed, flags: Sequence[Flag], noun: str) -> tuple[str, str]:

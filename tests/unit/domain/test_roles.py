@@ -20,7 +20,9 @@ def test_generated_histories_end_with_one_primary() -> None:
             removal = own.with_removal(other, removed=rng.random() < 0.5)
             copies[name] = rng.choice((own.promoted(promotion), own.merged(copies[other]), removal))
             assert copies[name].merged(own) == copies[name]
-        ends = [reduce(Roles.merged, rng.sample([*copies.values()], 4), own) for own in copies.values()]
+        ends = [
+            reduce(Roles.merged, rng.sample([*copies.values()], 4), own) for own in copies.values()
+        ]
         assert len(set(map(ROLES.encode, ends))) == 1
         assert ROLES.decode(ROLES.encode(ends[0])) == ends[0]
 

@@ -8,12 +8,10 @@ from typing import Any
 
 from proconsul.cli.command import CLIENT_FLAGS, Command, connect, err, out
 from proconsul.cli.errors import UsageError, error_prefix
-from proconsul.cli.reports import table
+from proconsul.cli.reports import only_argument, table
 from proconsul.config.goflags import (
-    FlagError,
     Parsed,
     bool_flag,
-    parse,
     string_flag,
     strings_flag,
     uint_flag,
@@ -22,22 +20,8 @@ from proconsul.config.goflags import (
 _PATH = "/v1/operator/federation/invitation"
 
 
-def _argument(command: Command, parsed: Parsed, what: str) -> str:
-    """Returns the only argument, and adds the options that follow it to `parsed`."""
-    try:
-        trailing = parse(command.flags, parsed.args[1:])
-    except FlagError as error:
-        raise UsageError(str(error)) from None
-    if not parsed.args or trailing.args:
-        raise UsageError(f"Name exactly one {what}")
-    if trailing.given.keys() & parsed.given.keys():
-        raise UsageError(f"Put the options either before or after the {what}")
-    parsed.given.update(trailing.given)
-    return parsed.args[0]
-
-
 def _invite(parsed: Parsed) -> int:
-    datacenter = _argument(INVITE, parsed, "datacenter")
+    datacenter = only_argument(INVITE, parsed, "datacenter")
     body = {
         "Datacenter": datacenter,
         "Roles": [role for value in parsed["role"] for role in value.split(",")],
@@ -74,7 +58,7 @@ def _row(row: dict[str, Any]) -> list[str]:
 
 
 def _revoke(parsed: Parsed) -> int:
-    invitation_id = _argument(REVOKE, parsed, "ID")
+    invitation_id = only_argument(REVOKE, parsed, "ID")
     # The line itself must not become part of a URL, which the agent would log.
     if not re.fullmatch(r"[0-9a-f]+", invitation_id):
         raise UsageError("Give the ID that `proconsul federation invitations` shows")

@@ -7,7 +7,8 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from proconsul.cli.command import CLIENT_FLAGS, Command, columnize, connect, out
-from proconsul.cli.errors import CommandError, error_prefix
+from proconsul.cli.errors import CommandError, UsageError, error_prefix
+from proconsul.cli.reports import only_argument, printable
 from proconsul.config.goflags import Flag, Parsed, bool_flag
 
 if TYPE_CHECKING:
@@ -20,9 +21,8 @@ _SECTIONS = {"MayBeMissing": "May be missing", "Warnings": "Warnings", "Refusals
 
 
 def _promote(parsed: Parsed) -> int:
-    if len(parsed.args) != 1:
-        raise CommandError("Name one datacenter, for example: proconsul federation promote dc2")
-    client, target, force = connect(parsed), parsed.args[0], parsed["force"]
+    target = only_argument(PROMOTE, parsed, "datacenter")
+    client, force = connect(parsed), parsed["force"]
     path, query = f"{_PATH}/promote/{target}", {"force": str(force).lower()}
     hint = "" if force else " (if the primary is lost, use -force)"
     with error_prefix(f"Error planning the promotion of {target}{hint}"):
@@ -76,7 +76,7 @@ def _wait(client: Client, datacenter: str, plan: dict[str, Any]) -> int:
 
 def _conflicts(parsed: Parsed) -> int:
     if parsed.args:
-        raise CommandError("This command takes no arguments. Name a datacenter with -datacenter.")
+        raise UsageError("This command takes no arguments. Name a datacenter with -datacenter.")
     client = connect(parsed)
     with error_prefix("Error reading the conflicts"):
         rows = client.get(f"{_PATH}/conflicts")
@@ -94,7 +94,7 @@ def _conflicts(parsed: Parsed) -> int:
 
 def _line(row: dict[str, Any]) -> list[str]:
     difference = row["Difference"] + (" (superseded)" if row["Superseded"] else "")
-    return [str(row["Epoch"]), row["Kind"], difference, row["Name"]]
+    return [str(row["Epoch"]), row["Kind"], difference, printable(row["Name"])]
 
 
 PROMOTE = Command(

@@ -30,7 +30,9 @@ from proconsul.server.routes import ServerRoutes
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError, RemoteError
 
-MANUAL_PROCEDURE = "edit primary_datacenter and restart the agents (docs/operating.md#change-the-primary-by-hand)"
+MANUAL_PROCEDURE = (
+    "edit primary_datacenter and restart the agents (docs/operating.md#change-the-primary-by-hand)"
+)
 NAMES_MAX = 8
 
 
@@ -188,7 +190,7 @@ class Planner:
         if facts.primary != primary and not request.force:
             yield f"has {facts.primary} as its primary, not {primary}: correct its primary_datacenter"
         if (facts.acls, facts.connect) != (config.acl.enabled, config.connect_enabled):
-            yield f"needs the same acl.enabled and connect.enabled as the leader of {self._context.datacenter}"
+            yield f"needs the acl.enabled and connect.enabled of the leader of {self._context.datacenter}"
         if (
             facts.acls
             and not facts.token_replication

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec import to_builtins
 
-from proconsul.server.promotion.endpoints import primary_status
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.replicator import FOREIGN_PRIMARY, remedy_for
 from proconsul.rpc import methods
 from proconsul.server.primary.fingerprint import gather_in_order
+from proconsul.server.promotion.endpoints import primary_status
 from proconsul.server.replication.endpoints import RETRY_S, problems
 from proconsul.util.errors import ProconsulError
 

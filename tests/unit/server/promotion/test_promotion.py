@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import itertools
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
@@ -80,7 +79,9 @@ async def test_a_handover_survives_the_loss_of_a_leader(
         monkeypatch.setattr(handover, "RETRY_S", 0.05)
         await fed.write("dc1", "before")
         await fed.promote("dc2")
-        await until(lambda: fed.primary("dc1") == "dc2" if phase == "committed" else reached.is_set())
+        await until(
+            lambda: fed.primary("dc1") == "dc2" if phase == "committed" else reached.is_set()
+        )
         await fed.stop(victim)
         fed.partition()
         resume.set()
@@ -91,7 +92,9 @@ async def test_a_handover_survives_the_loss_of_a_leader(
 
 
 @on_a_loop
-async def test_a_handover_that_cannot_finish_is_given_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_handover_that_cannot_finish_is_given_up(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async with federation(tmp_path) as fed:
         plan, context = await fed.promote("dc2", dry_run=True), fed.servers["dc1"].context
         assert not context.store.metadata.has_records()
@@ -112,10 +115,14 @@ async def test_refusals_name_the_server_and_the_remedy(tmp_path: Path) -> None:
     async with federation(tmp_path) as fed:
 
         async def refusals(target: str = "dc2") -> str:
-            return "\n".join((await fed.rpc("dc1", methods.FEDERATION_PROMOTE, target=target)).refusals)
+            return "\n".join(
+                (await fed.rpc("dc1", methods.FEDERATION_PROMOTE, target=target)).refusals
+            )
 
         async def token(name: str, **policy: Any) -> str:
-            row = await fed.rpc("dc1", methods.ACL_POLICY_SET, policy=t.ACLPolicy(name=name, **policy))
+            row = await fed.rpc(
+                "dc1", methods.ACL_POLICY_SET, policy=t.ACLPolicy(name=name, **policy)
+            )
             linked = t.ACLToken(policies=[t.ACLLink(row.id)])
             return (await fed.rpc("dc1", methods.ACL_TOKEN_SET, acl_token=linked)).secret_id
 
@@ -129,7 +136,9 @@ async def test_refusals_name_the_server_and_the_remedy(tmp_path: Path) -> None:
         await fed.agree_on("dc1")
         assert "dc2.dc2 would lose tokens: set acl.enable_token_replication" in await refusals()
         lan = fed.servers["dc2"].lan
-        await lan.set_tags({key: value for key, value in lan.local().tags.items() if key != "proconsul"})
+        await lan.set_tags(
+            {key: value for key, value in lan.local().tags.items() if key != "proconsul"}
+        )
         assert "runs on dc2.dc2: edit primary_datacenter" in await refusals()
         assert not fed.servers["dc1"].store.metadata.has_records()
 
@@ -165,12 +174,19 @@ async def test_what_a_forced_primary_lacks_is_saved_wherever_it_was(tmp_path: Pa
         fed.replication_tokens.clear()
         await fed.agree_on("dc2")
 
-        entries = {("service-defaults/lost", "only-here"), ("service-defaults/changed", "different")}
+        entries = {
+            ("service-defaults/lost", "only-here"),
+            ("service-defaults/changed", "different"),
+        }
         tokens = {(revoked.accessor_id, "missing-here"), (lost.accessor_id, "only-here")}
         assert fed.conflicts("dc3") >= entries
         assert fed.conflicts("dc1") >= entries | tokens
         rows = await fed.rpc("dc1", methods.FEDERATION_CONFLICTS)
-        assert [row.kind for row in rows] == [*["acl-tokens"] * 2, *["config-entries"] * 2, "intentions"]
+        assert [row.kind for row in rows] == [
+            *["acl-tokens"] * 2,
+            *["config-entries"] * 2,
+            "intentions",
+        ]
         assert not any(row.superseded for row in rows)
         assert any(lost.secret_id in row.row for row in rows)
         with pytest.raises(ProconsulError, match="Permission denied"):
@@ -204,7 +220,9 @@ async def test_an_older_snapshot_does_not_undo_a_promotion(tmp_path: Path) -> No
     async with federation(tmp_path) as fed:
         backups = {}
         for name, server in fed.servers.items():
-            _, body = await server.snapshots.snapshot(SnapshotRequest(datacenter=name, token=MASTER), chunks())
+            _, body = await server.snapshots.snapshot(
+                SnapshotRequest(datacenter=name, token=MASTER), chunks()
+            )
             backups[name] = [part async for part in body]
         await fed.promote("dc2")
         for name, server in fed.servers.items():
@@ -235,7 +253,9 @@ async def test_an_edited_primary_is_obeyed_and_can_get_an_epoch(tmp_path: Path) 
 
 
 @on_a_loop
-async def test_clients_and_new_datacenters_follow_but_other_primaries_do_not(tmp_path: Path) -> None:
+async def test_clients_and_new_datacenters_follow_but_other_primaries_do_not(
+    tmp_path: Path,
+) -> None:
     async with federation(tmp_path, acl=AclSettings(), connect_enabled=False) as fed:
         await fed.write("dc1", "web")
         await fed.start("own", "own")
