@@ -133,7 +133,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "rtt": (".rtt:RTT", "Estimates network round trip time between nodes"),
     "services deregister": (".services:DEREGISTER", "Deregister services with the local agent"),
     "services register": (".services:REGISTER", "Register services with the local agent"),
-    "setup": (".setup:COMMAND", "Writes configuration, certificates and units of a new datacenter"),
+    "setup": (".setup.command:COMMAND", "Sets this machine up as a server, gateway or client"),
     "snapshot inspect": (".snapshot:INSPECT", "Displays information about a Consul snapshot file"),
     "snapshot restore": (".snapshot:RESTORE", "Restores snapshot of Consul server state"),
     "snapshot save": (".snapshot:SAVE", "Saves snapshot of Consul server state"),

@@ -16,7 +16,9 @@ from proconsul.raft.node import RaftNode
 from proconsul.rpc.methods import RaftStats
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.runtime.scope import TaskScope
+from proconsul.server.config import ServerConfig
 from proconsul.util.address import host_port
+from proconsul.util.defaults import BOOTSTRAP_ONCE_FILE
 from proconsul.util.errors import ProconsulError
 from proconsul.wire.raft import RaftPeer, Suffrage
 
@@ -24,6 +26,20 @@ log = logging.getLogger("proconsul.server")
 
 PEER_QUERIES_MAX = 6
 PEER_QUERY_S = 5.0
+
+
+async def bootstrap_alone(config: ServerConfig, raft: RaftNode) -> None:
+    """Begins a cluster of one server in dev mode, with `bootstrap`, or if the data directory asks for it.
+
+    Unlike the setting, the file cannot start a second cluster after the server has lost its state.
+    """
+    marker = None if config.data_dir is None else config.data_dir / BOOTSTRAP_ONCE_FILE
+    is_wanted = config.bootstrap or marker is None or await asyncio.to_thread(marker.exists)
+    if is_wanted and not raft.has_state:
+        address = host_port(config.rpc_advertise)
+        await raft.bootstrap([RaftPeer(Suffrage.VOTER, config.identity.node_id, address)])
+    if is_wanted and marker is not None:
+        await asyncio.to_thread(marker.unlink, missing_ok=True)
 
 
 def may_bootstrap(servers: Sequence[ServerMeta], expect: int, datacenter: str) -> bool:

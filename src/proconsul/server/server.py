@@ -32,7 +32,7 @@ from proconsul.runtime.scheduler import start_steps
 from proconsul.runtime.scope import TaskScope
 from proconsul.server import departure
 from proconsul.server.acl.source import resolver, store_source
-from proconsul.server.bootstrap import Bootstrapper
+from proconsul.server.bootstrap import Bootstrapper, bootstrap_alone
 from proconsul.server.config import ServerConfig
 from proconsul.server.context import ServerContext
 from proconsul.server.federation_states.port import FederationPort
@@ -214,11 +214,7 @@ class Server:
         if self._recovery is not None:
             await asyncio.to_thread(self._recovery)
         await self.raft.start()
-        config = self.config
-        alone = config.bootstrap or config.data_dir is None  # dev mode, as in Consul
-        if alone and not self.raft.has_state:
-            me = RaftPeer(Suffrage.VOTER, config.identity.node_id, host_port(config.rpc_advertise))
-            await self.raft.bootstrap([me])
+        await bootstrap_alone(self.config, self.raft)
         await self.network.start(self._scope, self.port.limiter)
         _ = self._scope.supervise("roles", self.context.roles.follow_log)
         _ = self._scope.supervise("metrics", self._measure)

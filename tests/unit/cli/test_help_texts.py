@@ -31,8 +31,10 @@ _NOT_ALONE = (
     "watch",
     "snapshot inspect",
     "validate",
+    "setup",
 )
-"""Commands that go on running, wait for the agent, or need larger files. Other tests run them."""
+"""Commands that go on running, wait for the agent, need larger files or change the machine. Other tests run
+them."""
 FILES = {
     **dict.fromkeys(("rules.hcl", "operators.hcl", "west.hcl"), 'operator = "read"'),
     "old-rules.hcl": 'key "" { policy = "write" }',

@@ -108,6 +108,8 @@ async def _ensure_master(system: AclSystem) -> None:
     secret = system.settings.master_token
     if not secret:
         return
+    if system.settings.initial_tokens and not system.rows.can_bootstrap()[0]:
+        return  # Like the other initial tokens, it must not come back after it was revoked.
     if not is_uuid(secret):
         log.warning("Configuring a non-UUID master token is deprecated")
     if system.rows.token_by_secret(secret).value is not None:

@@ -1,4 +1,4 @@
-"""`setup`: writes all files for the agents of a new datacenter, ready to be copied to their machines.
+"""`setup -server`: writes a CA and all files for the agents of a datacenter, to be copied to their machines.
 
 It changes or replaces existing files only on request, so it can be run again, for example to add a
 machine. It starts nothing and needs no agent.
@@ -6,27 +6,21 @@ machine. It starts nothing and needs no agent.
 
 from __future__ import annotations
 
-import base64
 import ipaddress
-import os
 import re
-import secrets
-import shutil
-import socket
-import sys
-import uuid
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from proconsul.cli import setup_texts as texts
-from proconsul.cli.command import Command, err, out
+from proconsul.cli.command import err, out
 from proconsul.cli.errors import CommandError
-from proconsul.cli.setup_texts import Machine
-from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
+from proconsul.cli.setup import host, texts
+from proconsul.cli.setup.credentials import new_gossip_key, new_token
+from proconsul.cli.setup.texts import Datacenter, Machine
+from proconsul.config.goflags import Parsed
+from proconsul.pki import certs
 
 _LABEL = re.compile(r"[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?")
 _THIS_MACHINE = "{{ GetPrivateIP }}"
-_GOSSIP_KEY_BYTES = 32
 
 
 class _Files:
@@ -72,47 +66,36 @@ class _Files:
 
     @staticmethod
     def _write(path: Path, text: str, *, secret: bool) -> None:
-        from proconsul.pki.certs import write_new
-
-        write_new(path, text.encode(), secret=secret)
+        certs.write_new(path, text.encode(), secret=secret)
         out(f"==> Saved {path}")
 
 
-def run(parsed: Parsed) -> int:
-    """Writes the files. Raises CommandError."""
-    if parsed.args:
-        raise CommandError(f"Unexpected arguments: {' '.join(parsed.args)}")
+def write_files(parsed: Parsed) -> None:
+    """Writes the files. Raises `CommandError`, `OSError`."""
     datacenter = parsed["datacenter"]
-    if not re.fullmatch(r"[a-z0-9_-]+", datacenter):
-        raise CommandError(
-            f'-datacenter "{datacenter}" may have lower-case letters, digits, - and _ only'
-        )
     machines = _machines(parsed["server"], parsed["client"])
     directory = Path(parsed["output"] or datacenter)
     files = _Files(replace=parsed["force"])
-    program = _program()
-    try:
-        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        _write_authority(files, directory, machines)
-        for machine in machines:
-            _write_machine(files, directory, machine, machines, datacenter, program)
-    except OSError as error:
-        raise CommandError(f"{error.filename}: {error.strerror}") from None
+    program = host.program()
+    if problem := host.program_problem(program):
+        err(f"==> {problem}, or correct ExecStart in proconsul.service.")
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    _write_authority(files, directory, machines)
+    for machine in machines:
+        _write_machine(files, directory, machine, machines, datacenter, program)
     out(
         f"\nCopy what each machine's directory in {directory}/ holds to {texts.CONFIG_DIRECTORY} there."
     )
     out(
         "Keep the keys and tokens beside these directories secret: they give access to the whole datacenter."
     )
-    return 0
 
 
 def _machines(servers: Sequence[str], clients: Sequence[str]) -> list[Machine]:
     if not servers:
         if clients:
             raise CommandError("-client needs the servers, too: give -server NAME=ADDRESS for each")
-        name = socket.gethostname().partition(".")[0]
-        return [Machine(name, _THIS_MACHINE, is_server=True)]
+        return [Machine(host.default_name(), _THIS_MACHINE, is_server=True)]
     machines = [_machine(text, is_server=True) for text in servers]
     machines += [_machine(text, is_server=False) for text in clients]
     for what in ("name", "address"):
@@ -140,22 +123,8 @@ def _machine(text: str, *, is_server: bool) -> Machine:
         raise CommandError(f'{flag} "{text}" lacks an IP address, as in s1=10.0.0.1') from None
 
 
-def _program() -> str:
-    """Returns the command's path on the machines, which is assumed to be the same as here."""
-    found = shutil.which("proconsul") or str(Path(sys.executable).with_name("proconsul"))
-    path = os.path.abspath(found)
-    if os.path.realpath(path).startswith(("/home/", "/root/")):
-        err(
-            f"==> {path} is in a home directory, where the service cannot read it. Install it below /opt,"
-            " or correct ExecStart in proconsul.service."
-        )
-    return path
-
-
 def _write_authority(files: _Files, directory: Path, machines: Sequence[Machine]) -> None:
     """Writes the CA. Its key is needed only while certificates are missing."""
-    from proconsul.pki import certs
-
     certificate, key = directory / "ca.pem", directory / "ca-key.pem"
     if certificate.exists() and not key.exists():
         lacking = [m.name for m in machines if not _certificate(directory, m).exists()]
@@ -183,8 +152,6 @@ def _write_machine(
     datacenter: str,
     program: str,
 ) -> None:
-    from proconsul.pki import certs
-
     own = directory / machine.name
     for path in (own, own / "tls", own / "systemd"):
         path.mkdir(mode=0o700, exist_ok=True)
@@ -203,50 +170,15 @@ def _write_machine(
     certificate = _certificate(directory, machine)
     files.pair(certificate, certificate.with_name(f"{certificate.stem}-key.pem"), make)
     files.text(own / "tls" / "ca.pem", authority.read_text(encoding="utf-8"))
-    gossip_key = files.secret(directory / "gossip.key", _gossip_key)
-    token = files.secret(directory / f"{machine.name}.token", lambda: str(uuid.uuid4()))
-    files.text(own / "agent.hcl", texts.agent_config(machine, machines, datacenter))
-    files.text(own / "secrets.hcl", texts.secrets_config(gossip_key, token), secret=True)
-    files.text(own / "systemd" / "proconsul.service", texts.systemd_unit(program))
-
-
-def _gossip_key() -> str:
-    return base64.b64encode(secrets.token_bytes(_GOSSIP_KEY_BYTES)).decode()
-
-
-COMMAND = Command(
-    usage="""
-Usage: proconsul setup [options]
-
-  Writes what the agents of a new datacenter need, into one directory for each
-  machine: the configuration with TLS, ACLs and gossip encryption, certificates,
-  and a systemd unit. It starts nothing.
-
-  For three servers:
-
-      $ proconsul setup -server s1=10.0.0.1 -server s2=10.0.0.2 -server s3=10.0.0.3
-
-  For this machine as the only server:
-
-      $ proconsul setup
-
-  Files that exist are kept, so it can be run again. To add a client agent, repeat
-  the servers:
-
-      $ proconsul setup -server s1=10.0.0.1 -server s2=10.0.0.2 -server s3=10.0.0.3 \\
-          -client web1=10.0.0.11
-
-  To renew a certificate, delete it and its key, and run the command again.""",
-    run=run,
-    flags=(
-        strings_flag("server", "Name and IP address of a server, as s1=10.0.0.1. May be repeated."),
-        strings_flag("client", "Name and IP address of a client agent. May be repeated."),
-        string_flag("datacenter", "Name of the datacenter.", "dc1"),
-        string_flag("output", "Directory to write to. Default: the name of the datacenter."),
-        bool_flag(
-            "force",
-            "Replace configuration and unit files that differ from what the options give. Keys,"
-            " tokens and certificates are never replaced.",
-        ),
-    ),
-)
+    gossip_key = files.secret(directory / "gossip.key", new_gossip_key)
+    # Names of machines have no dots, so these files cannot collide.
+    stems = {"agent": machine.name, "agent_recovery": f"{machine.name}.recovery", "dns": "agents.dns"}
+    tokens = {
+        kind: files.secret(directory / f"{stem}.token", new_token) for kind, stem in stems.items()
+    }
+    servers = [other for other in machines if other.is_server]
+    others = [server.address for server in servers if server != machine]
+    settings = Datacenter(datacenter, datacenter, others, len(servers), has_own_ca=True)
+    files.text(own / "agent.hcl", texts.agent_config(machine, settings))
+    files.text(own / "secrets.hcl", texts.secrets_config(gossip_key, tokens), secret=True)
+    files.text(own / "systemd" / "proconsul.service", texts.agent_unit(program))

@@ -1,0 +1,131 @@
+"""The flags of `setup`, and the choice between its two ways."""
+
+from __future__ import annotations
+
+import re
+
+from proconsul.cli.command import Command
+from proconsul.cli.errors import CommandError, os_reason
+from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag, strings_flag
+from proconsul.domain.invitations import LINE_PREFIX
+from proconsul.util.errors import ProconsulError
+
+_FOR_OTHER_MACHINES = {"server", "client", "output"}
+
+
+def run(parsed: Parsed) -> int:
+    """Sets this machine up, or writes files for others. Raises `CommandError`."""
+    from proconsul.cli.setup import own_ca, this_machine
+
+    _check_flags(parsed)
+    try:
+        if _FOR_OTHER_MACHINES & parsed.given.keys():
+            own_ca.write_files(parsed)
+        else:
+            this_machine.set_up(parsed)
+    except ProconsulError as error:
+        raise CommandError(str(error)) from None
+    except OSError as error:
+        raise CommandError(
+            f"{error.filename or 'Setup failed'}: {os_reason(error)}. Correct this, and repeat the command"
+        ) from None
+    return 0
+
+
+def _check_flags(parsed: Parsed) -> None:
+    given = parsed.given
+    # Errors quote values, which must not reveal a misplaced invitation or the second half of one.
+    others = [parsed.args, *(value for name, value in given.items() if name != "join")]
+    if LINE_PREFIX in str(others) or (parsed.args and "join" in given):
+        raise CommandError("Unexpected arguments: give the invitation as one word after -join")
+    if parsed.args:
+        raise CommandError(f"Unexpected arguments: {' '.join(parsed.args)}")
+    # An unset shell variable must not turn a join into a new federation.
+    if empty := [name for name, value in given.items() if value == ""]:
+        raise CommandError(f"-{empty[0]} is empty: give it a value")
+    if not re.fullmatch(r"[a-z0-9_-]{1,63}", datacenter := parsed["datacenter"]):
+        raise CommandError(
+            f'-datacenter "{datacenter}" may have up to 63 lower-case letters, digits, - and _ only'
+        )
+    if for_others := _FOR_OTHER_MACHINES & given.keys():
+        if wrong := given.keys() - for_others - {"datacenter", "force"}:
+            raise CommandError(
+                f"-{min(wrong)} sets this machine up, but -{min(for_others)} writes files for others:"
+                " leave one of them out"
+            )
+    elif "join" not in given and (wrong := given.keys() & {"via", "force"}):
+        raise CommandError(f"-{min(wrong)} has no effect on a first server: add -join, or leave it out")
+
+
+COMMAND = Command(
+    usage="""
+Usage: proconsul setup [options]
+
+  Sets this machine up and starts it: a configuration with TLS, ACLs and gossip
+  encryption, keys, a user and systemd units. Run it as root. If it was
+  interrupted, repeat it.
+
+  On the first server of the first datacenter:
+
+      $ proconsul setup
+
+  On every other machine, with the line that "proconsul federation invite" prints:
+
+      $ proconsul setup -join - -role server
+      $ proconsul setup -join @invitation.txt -role gateway -wan-address 192.0.2.5
+
+  Without root and systemd, it writes into one directory and prints what to run:
+
+      $ proconsul setup -dir proconsul -role server -role gateway
+
+  With -server, you hold the CA yourself. The command then only writes a directory
+  for each machine, which you copy there. It keeps files that exist, so you can
+  repeat it with more machines, or after deleting a certificate and its key:
+
+      $ proconsul setup -server s1=10.0.0.1 -server s2=10.0.0.2 -server s3=10.0.0.3 \\
+          -client web1=10.0.0.11""",
+    run=run,
+    flags=(
+        string_flag(
+            "join",
+            "The invitation: - for standard input, @FILE, or the line itself, which other users of"
+            " this machine can then see.",
+        ),
+        strings_flag(
+            "role",
+            "server, gateway or client. Repeat it for a server that is also a gateway. Default: the"
+            " invitation's only role, or server without -join.",
+        ),
+        string_flag("node", "Name of this machine. Default: its host name."),
+        string_flag(
+            "address",
+            "IP address at which the datacenter's other agents reach this machine. Default: its"
+            " private address.",
+        ),
+        string_flag(
+            "wan-address",
+            "HOST or HOST:PORT at which other datacenters reach this gateway. Default: -address, and"
+            " port 8443.",
+        ),
+        strings_flag(
+            "via",
+            "HOST:PORT of a server (8300) or of a primary's gateway, to try besides those in the"
+            " invitation. May be repeated.",
+        ),
+        string_flag(
+            "dir",
+            "Write config/ and data/ into this directory, for the current user. Implies -no-start.",
+        ),
+        bool_flag("no-start", "Print the commands to run, and do not call systemd."),
+        duration_flag("wait", "How long to wait until the machine works. 0 does not wait.", 120.0),
+        string_flag("datacenter", "Name of the datacenter. An invitation brings its own.", "dc1"),
+        strings_flag("server", "Name and IP address of a server, as s1=10.0.0.1. May be repeated."),
+        strings_flag("client", "Name and IP address of a client agent. May be repeated."),
+        string_flag("output", "Directory for the files of -server. Default: the datacenter's name."),
+        bool_flag(
+            "force",
+            "With -server, replace configuration and unit files that differ, but no keys, tokens or"
+            " certificates. With -join, keep a server's data although the invitation has another CA.",
+        ),
+    ),
+)

@@ -1,0 +1,141 @@
+"""What `setup` needs from the operating system: name, address, directories, the user and systemd."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import pwd
+import shutil
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from proconsul.cli.errors import CommandError, os_reason
+from proconsul.cli.setup.texts import CONFIG_DIRECTORY, DATA_DIRECTORY, USER
+from proconsul.config import sockaddr
+from proconsul.util.address import Address, host_port
+
+UNIT_DIRECTORY = Path("/etc/systemd/system")
+
+
+def default_name() -> str:
+    """Returns the first label of the host name."""
+    return socket.gethostname().partition(".")[0].lower()
+
+
+def default_address(interfaces: list[sockaddr.Interface]) -> str:
+    """Returns the private IPv4 address, preferring the interface of the default route.
+
+    Raises `CommandError` if there is none, or more than one.
+    """
+    usable = [
+        row for row in interfaces if not (row.address.is_loopback or row.address.is_link_local)
+    ]
+    routed = [row for row in usable if row.has_default_route]
+    # Beside a public default route, a private address may be that of a bridge for containers.
+    found = sockaddr.private_ipv4(routed or usable)
+    if len(found) != 1:
+        known = ", ".join(str(row.address) for row in usable) or "only loopback"
+        raise CommandError(
+            f"Choose the address at which other agents reach this machine with -address. It has {known}"
+        )
+    return found[0]
+
+
+def program() -> str:
+    """Returns the path of this command. Links are not resolved, because an upgrade changes them."""
+    if Path(sys.argv[0]).name == "proconsul":
+        return os.path.abspath(sys.argv[0])
+    return os.path.abspath(shutil.which("proconsul") or Path(sys.executable).with_name("proconsul"))
+
+
+def program_problem(path: str) -> str:
+    """Returns why the units could not run this program, or ""."""
+    if os.path.realpath(path).startswith(("/home/", "/root/")):
+        return f"{path} is in a home directory, where the service cannot read it. Install it below /opt"
+    return ""
+
+
+def check_system(*, needs_systemd: bool) -> None:
+    """Raises `CommandError` if a service cannot be installed here."""
+    if os.geteuid() != 0:
+        raise CommandError(
+            f"Only root can write {CONFIG_DIRECTORY}: use sudo, or name another directory with -dir"
+        )
+    if needs_systemd and not Path("/run/systemd/system").is_dir():  # as in sd_booted(3)
+        raise CommandError(
+            "systemd does not run on this machine: add -no-start or -dir DIRECTORY, and run the"
+            " commands that are printed"
+        )
+    if problem := program_problem(program()):
+        raise CommandError(f"{problem}, or use -dir")
+
+
+def check_port(address: Address) -> None:
+    """Raises `CommandError` if another program listens at the TCP address."""
+    family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
+    try:
+        socket.create_server(address, family=family).close()
+    except OSError as error:
+        raise CommandError(
+            f"Cannot listen at {host_port(address)}: {os_reason(error)}. If an agent or a gateway runs"
+            " here, stop it first"
+        ) from None
+
+
+@contextmanager
+def locked(directory: Path) -> Iterator[None]:
+    """Creates the directory and excludes other runs. New directories that stay empty are removed."""
+    created = [path for path in (directory, *directory.parents) if not path.exists()]
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    descriptor = os.open(directory, os.O_RDONLY)
+    try:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            created = []
+            raise CommandError(f"Another setup is writing {directory}: wait for it") from None
+        yield
+    finally:
+        with suppress(OSError):
+            for path in created:
+                path.rmdir()
+        os.close(descriptor)
+
+
+def create_user() -> None:
+    """Creates the service's user, who owns the data and can only read the configuration."""
+    try:
+        pwd.getpwnam(USER)
+    except KeyError:
+        home = f"--home-dir={DATA_DIRECTORY}"
+        run("useradd", "--system", "--user-group", home, "--shell=/usr/sbin/nologin", USER)
+    user = pwd.getpwnam(USER)
+    os.chown(CONFIG_DIRECTORY, 0, user.pw_gid)
+    CONFIG_DIRECTORY.chmod(0o2750)  # New files inherit the group.
+    os.chown(DATA_DIRECTORY, user.pw_uid, user.pw_gid)
+
+
+@contextmanager
+def as_service_user() -> Iterator[None]:
+    """Drops root's permissions, so that a link in the data directory cannot redirect a write of root."""
+    user, group = pwd.getpwnam(USER), os.getegid()
+    os.setegid(user.pw_gid)
+    os.seteuid(user.pw_uid)
+    try:
+        yield
+    finally:
+        os.seteuid(0)
+        os.setegid(group)
+
+
+def run(*command: str) -> None:
+    """Runs a program of the system. Raises `CommandError` with its output, or `OSError`."""
+    done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise CommandError(
+            f"{' '.join(command)} failed: {done.stderr.strip()}\nCorrect this, and repeat the command"
+        )

@@ -1,0 +1,213 @@
+"""The configuration and the systemd units that `proconsul setup` writes, with either kind of CA."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from proconsul.util import defaults
+
+CONFIG_DIRECTORY = Path("/etc/proconsul")
+DATA_DIRECTORY = Path("/var/lib/proconsul")
+USER = "proconsul"
+AGENT_UNIT, GATEWAY_UNIT = "proconsul", "proconsul-gateway"
+
+_SANDBOX = f"""\
+User={USER}
+Group={USER}
+UMask=0077
+LimitNOFILE=65536
+NoNewPrivileges=yes
+ProtectSystem=strict
+ProtectHome=yes
+PrivateTmp=yes
+PrivateDevices=yes
+ProtectClock=yes
+ProtectControlGroups=yes
+ProtectHostname=yes
+ProtectKernelLogs=yes
+ProtectKernelModules=yes
+ProtectKernelTunables=yes
+RestrictAddressFamilies=AF_INET AF_INET6 AF_NETLINK AF_UNIX
+RestrictNamespaces=yes
+RestrictRealtime=yes
+RestrictSUIDSGID=yes
+LockPersonality=yes
+RemoveIPC=yes
+SystemCallArchitectures=native
+SystemCallFilter=@system-service
+SystemCallErrorNumber=EPERM
+
+[Install]
+WantedBy=multi-user.target
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Machine:
+    """A machine that runs an agent."""
+
+    name: str
+    address: str
+    """An IP address, or a template of one (`{{ GetPrivateIP }}`)."""
+    is_server: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Datacenter:
+    """What one agent has to know about its datacenter."""
+
+    name: str
+    primary: str
+    retry_join: Sequence[str] = ()
+    bootstrap_expect: int = 0
+    primary_gateways: Sequence[str] = ()
+    domain: str = defaults.DOMAIN
+    has_own_ca: bool = False
+    """True if the operator supplies the certificates."""
+
+
+def agent_config(machine: Machine, datacenter: Datacenter, data: Path = DATA_DIRECTORY) -> str:
+    """Returns the agent's settings without its secrets."""
+    server = _server_config(datacenter) if machine.is_server else ""
+    return f"""\
+# The agent of {machine.name}. Put your own settings into local.hcl, which overrides this file. For example:
+#   recursors = ["192.0.2.53"]                        # DNS servers for all other names
+#   telemetry {{ prometheus_retention_time = "60s" }}   # /v1/agent/metrics?format=prometheus
+datacenter = {_hcl(datacenter.name)}
+primary_datacenter = {_hcl(datacenter.primary)}
+domain = {_hcl(datacenter.domain)}
+node_name = {_hcl(machine.name)}
+data_dir = {_hcl(str(data))}
+
+# RPC and gossip use this address. HTTP, the console, DNS and gRPC listen on 127.0.0.1 only (client_addr).
+bind_addr = {_hcl(machine.address)}
+retry_join = {_hcl(datacenter.retry_join)}
+retry_interval = "5s"
+rejoin_after_leave = true
+ports {{ grpc = {defaults.GRPC_PORT} }}
+ui_config {{ enabled = true }}
+
+{_tls_config(machine, datacenter)}
+# Everything needs a token that allows it.
+acl {{
+  enabled = true
+  default_policy = "deny"
+  enable_token_persistence = true
+  enable_token_replication = true
+}}
+
+enable_central_service_config = true
+connect {{
+  enabled = true
+  enable_mesh_gateway_wan_federation = {_hcl(machine.is_server)}
+}}
+{server}"""
+
+
+def _server_config(datacenter: Datacenter) -> str:
+    text = "\nserver = true\n"
+    if datacenter.bootstrap_expect:
+        text += f"bootstrap_expect = {datacenter.bootstrap_expect}\n"
+    if datacenter.name != datacenter.primary:
+        return text + f"primary_gateways = {_hcl(datacenter.primary_gateways)}\n"
+    return f"""{text}
+# Calls to other datacenters go through the local gateways, unless `proconsul config write` changes this.
+config_entries {{
+  bootstrap = [{{ kind = "proxy-defaults", name = "global", mesh_gateway = {{ mode = "local" }} }}]
+}}
+"""
+
+
+def _tls_config(machine: Machine, datacenter: Datacenter) -> str:
+    if not datacenter.has_own_ca:
+        return """\
+# Agents verify each other's certificates, which the servers issue and renew.
+agent_ca { enabled = true }
+"""
+    kind = "server" if machine.is_server else "client"
+    return f"""\
+# Agents accept only connections whose certificate comes from this CA.
+ca_file = "{CONFIG_DIRECTORY}/tls/ca.pem"
+cert_file = "{CONFIG_DIRECTORY}/tls/{kind}.pem"
+key_file = "{CONFIG_DIRECTORY}/tls/{kind}-key.pem"
+verify_incoming = true
+verify_outgoing = true
+verify_server_hostname = true
+"""
+
+
+def secrets_config(gossip_key: str, tokens: Mapping[str, str]) -> str:
+    """Returns the settings that only the agent may read. `tokens` has the keys of `acl.tokens`."""
+    return f"encrypt = {_hcl(gossip_key)}\nacl {{\n{_block('tokens', tokens)}}}\n"
+
+
+def first_start_config(management_token: str, tokens: Mapping[str, str]) -> str:
+    """Returns the settings by which a federation's first server creates the first tokens."""
+    management = _block("tokens", {"initial_management": management_token})
+    return f"""\
+# The first server creates these tokens once. Delete this file after it has started.
+acl {{
+{management}{_block("initial_tokens", tokens)}}}
+"""
+
+
+def _block(name: str, values: Mapping[str, str]) -> str:
+    lines = "".join(f"    {key} = {_hcl(value)}\n" for key, value in values.items())
+    return f"  {name} {{\n{lines}  }}\n"
+
+
+def _hcl(value: bool | Sequence[str]) -> str:
+    return json.dumps(value, ensure_ascii=False)
+
+
+def agent_unit(program: str) -> str:
+    """Returns the agent's systemd unit. `program` is the absolute path of the command."""
+    return f"""\
+[Unit]
+Description=proconsul agent
+Wants=network-online.target
+After=network-online.target
+
+[Service]
+# The unit is active once the agent has joined the others, however long they take to appear
+Type=notify
+TimeoutStartSec=infinity
+ExecStart={shlex.quote(program)} agent -config-dir {CONFIG_DIRECTORY}
+ExecReload=/bin/kill -HUP $MAINPID
+Restart=on-failure
+RestartSec=2
+# Leaving the cluster takes 30 s at most
+TimeoutStopSec=45
+KillMode=mixed
+StateDirectory=proconsul
+StateDirectoryMode=0700
+
+# The agent needs the network and its own directory. Scripts of health checks run with the same
+# limits. For DNS on port 53 give it CAP_NET_BIND_SERVICE in both capability settings.
+CapabilityBoundingSet=
+AmbientCapabilities=
+{_SANDBOX}"""
+
+
+def gateway_unit(command: Sequence[str]) -> str:
+    """Returns the gateway's systemd unit."""
+    return f"""\
+[Unit]
+Description=proconsul mesh gateway
+# Envoy keeps passing calls on while the agent restarts, so this is not Requires.
+Wants={AGENT_UNIT}.service
+After={AGENT_UNIT}.service
+
+[Service]
+ExecStart={shlex.join(command)}
+Restart=always
+RestartSec=2
+
+# The WAN address may have a port such as 443.
+CapabilityBoundingSet=CAP_NET_BIND_SERVICE
+AmbientCapabilities=CAP_NET_BIND_SERVICE
+{_SANDBOX}"""
