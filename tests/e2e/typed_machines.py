@@ -67,7 +67,7 @@ class Machine:
                 "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
             }
             with subprocess.Popen(
-                netns.command(self.namespace, ["bash", "--norc"]),
+                netns.command(self.namespace, ["unshare", "--uts", "bash", "--norc"]),
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT,

@@ -50,7 +50,6 @@ from proconsul.server.subsystems import subsystems
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError, ProconsulError
-from proconsul.wire.raft import RaftPeer, Suffrage
 
 if TYPE_CHECKING:
     from proconsul.net.stream import PushStream

@@ -77,7 +77,9 @@ def main(arguments: list[str]) -> None:
         case ["daemon-reload"]:
             pass
         case ["enable", "--now", "--no-block", name]:
-            _start(name, wait=False)
+            pid = RUN / f"{name}.pid"
+            if not (pid.exists() and _runs(int(pid.read_text()))):
+                _start(name, wait=False)
         case ["reload", name]:
             os.kill(int((RUN / f"{name}.pid").read_text()), signal.SIGHUP)
         case ["stop", name]:

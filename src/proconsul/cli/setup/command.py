@@ -54,7 +54,9 @@ def _check_flags(parsed: Parsed) -> None:
                 " leave one of them out"
             )
     elif "join" not in given and (wrong := given.keys() & {"via", "force"}):
-        raise CommandError(f"-{min(wrong)} has no effect on a first server: add -join, or leave it out")
+        raise CommandError(
+            f"-{min(wrong)} has no effect on a first server: add -join, or leave it out"
+        )
 
 
 COMMAND = Command(
@@ -121,7 +123,9 @@ Usage: proconsul setup [options]
         string_flag("datacenter", "Name of the datacenter. An invitation brings its own.", "dc1"),
         strings_flag("server", "Name and IP address of a server, as s1=10.0.0.1. May be repeated."),
         strings_flag("client", "Name and IP address of a client agent. May be repeated."),
-        string_flag("output", "Directory for the files of -server. Default: the datacenter's name."),
+        string_flag(
+            "output", "Directory for the files of -server. Default: the datacenter's name."
+        ),
         bool_flag(
             "force",
             "With -server, replace configuration and unit files that differ, but no keys, tokens or"

@@ -134,7 +134,9 @@ def as_service_user() -> Iterator[None]:
 
 def run(*command: str) -> None:
     """Runs a program of the system. Raises `CommandError` with its output, or `OSError`."""
-    done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
+    )
     if done.returncode:
         raise CommandError(
             f"{' '.join(command)} failed: {done.stderr.strip()}\nCorrect this, and repeat the command"

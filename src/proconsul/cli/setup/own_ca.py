@@ -172,7 +172,11 @@ def _write_machine(
     files.text(own / "tls" / "ca.pem", authority.read_text(encoding="utf-8"))
     gossip_key = files.secret(directory / "gossip.key", new_gossip_key)
     # Names of machines have no dots, so these files cannot collide.
-    stems = {"agent": machine.name, "agent_recovery": f"{machine.name}.recovery", "dns": "agents.dns"}
+    stems = {
+        "agent": machine.name,
+        "agent_recovery": f"{machine.name}.recovery",
+        "dns": "agents.dns",
+    }
     tokens = {
         kind: files.secret(directory / f"{stem}.token", new_token) for kind, stem in stems.items()
     }

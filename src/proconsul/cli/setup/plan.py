@@ -65,7 +65,9 @@ def make_plan(parsed: Parsed) -> Plan:
     invitation = InvitationLine.parse(_read_line(parsed["join"])) if parsed["join"] else None
     datacenter = invitation.datacenter if invitation else parsed["datacenter"]
     if parsed.given.get("datacenter", datacenter) != datacenter:
-        raise CommandError(f"The invitation is for {datacenter}: leave -datacenter out, or use another one")
+        raise CommandError(
+            f"The invitation is for {datacenter}: leave -datacenter out, or use another one"
+        )
     roles = _roles(parsed["role"], invitation)
     if parsed["wan-address"] and GATEWAY not in roles:
         raise CommandError("Only a gateway has a -wan-address: add -role gateway, or leave it out")

@@ -74,7 +74,9 @@ def start(plan: Plan, config: AgentConfig, wait_s: float) -> bool:
         host.run("systemctl", "enable", "--now", "--no-block", unit)
     out(f"==> Started {' and '.join(units)}")
     if config.bootstrap_expect or not (config.server or config.join_lan.retry_join):
-        out(f"==> {config.node_name} will be ready when the servers of {plan.datacenter} are set up")
+        out(
+            f"==> {config.node_name} will be ready when the servers of {plan.datacenter} are set up"
+        )
         return False
     if wait_s <= 0:
         return False

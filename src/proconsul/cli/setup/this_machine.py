@@ -7,7 +7,6 @@ everything again. Afterwards it only starts the services.
 from __future__ import annotations
 
 import json
-import re
 import tempfile
 from contextlib import nullcontext
 from pathlib import Path
@@ -106,8 +105,7 @@ def _check_former_agent(plan: Plan, *, force: bool) -> None:
 
 def _knows_the_ca(plan: Plan) -> bool:
     bundle = _read(plan.data / defaults.AGENT_CA_FILE)
-    roots = re.findall(r"-----BEGIN .*?-----END CERTIFICATE-----\n", bundle, re.DOTALL)
-    return bool(plan.invitation and pinned_roots(roots, plan.invitation.pins))
+    return bool(plan.invitation and pinned_roots(bundle, plan.invitation.pins))
 
 
 def _install(plan: Plan) -> None:
@@ -139,7 +137,9 @@ def _preview_config(plan: Plan) -> AgentConfig:
         draft.write_text(text, encoding="utf-8")
         paths = {path.name: path for path in (*plan.config.iterdir(), draft)}
         names = sorted(paths.keys() - {SECRETS_FILE, FIRST_START_FILE})
-        flags = [f"-config-file={paths[name]}" for name in names if name.endswith((".hcl", ".json"))]
+        flags = [
+            f"-config-file={paths[name]}" for name in names if name.endswith((".hcl", ".json"))
+        ]
         config = load_config(flags, to_run_here=False).config
     planned = (plan.datacenter, plan.machine.name, plan.machine.is_server, str(plan.data))
     if (config.datacenter, config.node_name, config.server, config.data_dir) != planned:
@@ -153,7 +153,13 @@ def _preview_config(plan: Plan) -> AgentConfig:
 def _check_can_run(plan: Plan, config: AgentConfig) -> None:
     """Finds the usual reasons for a failed start before the invitation is used."""
     if not (config.addresses.http and config.addresses.grpc):
-        raise CommandError(f"A file in {plan.config} disables ports.http or ports.grpc: remove that setting")
+        raise CommandError(
+            f"A file in {plan.config} disables ports.http or ports.grpc: remove that setting"
+        )
+    if plan.wan_address and config.addresses.https and not config.addresses.grpc_tls:
+        raise CommandError(
+            "The gateway needs ports.grpc without TLS: set ports.grpc_tls beside ports.https"
+        )
     ports = [config.ports.serf_lan]
     if config.server:
         ports += [config.ports.server, config.ports.serf_wan]
