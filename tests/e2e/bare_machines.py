@@ -1,7 +1,7 @@
 """Machines on which the installation guides are typed, and the packages for them.
 
-The machines are namespaces with an /etc, /opt and /var/lib of their own. They lack systemd, sshd and dig: small
-programs stand in for `systemctl`, which starts what the unit says as the unit's user, for `scp` and for `dig`.
+The machines are namespaces with an /etc, /opt and /var/lib of their own. They lack systemd, sshd and dig.
+Small programs stand in for `scp`, `dig` and `systemctl`, which starts what the unit says as the unit's user.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ PUBLIC = {"gw1": "198.51.100.1", "gw2": "198.51.100.2", "u1": "198.51.100.3"}
 
 
 def documented_firewall() -> str:
-    """Returns the rules of "The firewall". Gateways are behind NAT, and do not have their public addresses."""
+    """Returns the rules of "The firewall". Gateways are behind NAT."""
     allowed = [
         f"-s {ADDRESSES[source]} -d {ADDRESSES[target]} -p {protocol} -m multiport --dports {ports}"
         for names in DATACENTERS

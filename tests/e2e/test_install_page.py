@@ -1,5 +1,5 @@
-"""The guides, word for word: three datacenters by invitation; and three servers with their own CA, an upgrade,
-and back."""
+"""The guides, word for word: three datacenters by invitation; and three servers with their own CA, an
+upgrade, and back."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def _check_secrets(guide: Guide) -> None:
         assert not machine.types("find /etc/proconsul -perm /027 -o ! -user root")
         assert not machine.types("find /var/lib/proconsul ! -user proconsul")
         assert not machine.types(
-            "find /etc/proconsul /var/lib/proconsul -name 'first-*' -o -name '*-key.pem' -o -name bootstrap-once"
+            "find /{etc,var/lib}/proconsul -name 'first-*' -o -name '*-key.pem' -o -name bootstrap-once"
         )
 
 

@@ -54,6 +54,10 @@ _EXPLANATIONS: dict[type[Exception], str] = {
 }
 
 
+class NoServerReachedError(ProconsulError):
+    """The invitation was not sent, so it was not used."""
+
+
 class _Contact(Struct, frozen=True):
     address: Address
     name: str
@@ -73,11 +77,16 @@ async def enrol(
     failures = dict.fromkeys(_contacts(line, via), _EXPLANATIONS[TimeoutError])
     outcome: asyncio.Future[Enrolment] = asyncio.get_running_loop().create_future()
 
+    may_be_used = False
+
     async def keep_trying(contact: _Contact, delay_s: float) -> None:
+        nonlocal may_be_used
         await asyncio.sleep(delay_s)
         while not outcome.done():
             try:
-                enrolment = await _redeem(contact, line.pins, request)
+                roots = await _fetch_roots(contact, line.pins)
+                may_be_used = True
+                enrolment = await _redeem(contact, roots, request)
                 if not outcome.done():
                     outcome.set_result(enrolment)
             except EnrolmentRefusedError as error:
@@ -93,7 +102,7 @@ async def enrol(
         with suppress(TimeoutError):
             return await asyncio.wait_for(outcome, timeout_s)
     lines = [f"  {host_port(to.address)} ({to.name}): {why}\n" for to, why in failures.items()]
-    raise ProconsulError(
+    raise (ProconsulError if may_be_used else NoServerReachedError)(
         f"no server has enrolled this machine:\n{''.join(lines)}"
         f"It must reach a server of {line.datacenter} or a gateway of {line.primary_datacenter}. Check"
         " that one runs and that the firewall allows it, or name one with -via HOST:PORT. Then repeat"
@@ -111,7 +120,7 @@ def _contacts(line: InvitationLine, via: Sequence[Address]) -> list[_Contact]:
     ]
 
 
-async def _redeem(contact: _Contact, pins: Sequence[bytes], request: RedeemRequest) -> Enrolment:
+async def _fetch_roots(contact: _Contact, pins: Sequence[bytes]) -> tuple[str, ...]:
     try:
         offered = await _call(contact, (), methods.ENROLMENT_ROOTS, methods.Empty())
     except RemoteError:
@@ -119,6 +128,10 @@ async def _redeem(contact: _Contact, pins: Sequence[bytes], request: RedeemReque
         raise ProconsulError("it did not send its CA certificates") from None
     if not (roots := pinned_roots(offered, pins)):
         raise TlsUnknownAuthorityError("no pinned root")
+    return roots
+
+
+async def _redeem(contact: _Contact, roots: tuple[str, ...], request: RedeemRequest) -> Enrolment:
     try:
         return await _call(contact, roots, methods.INVITATION_REDEEM, request)
     except RemoteError as error:

@@ -34,7 +34,7 @@ POLICY_RULES = {
 """By kind of token. An agent token has a node identity instead of a policy."""
 
 REFUSED = "enrolment refused: "
-_NODE_NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
+NODE_NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 
 
 class EnrolmentRefusedError(DomainError):
@@ -57,7 +57,7 @@ class Applicant(GoStruct, frozen=True, gc=False):
 
     def validate(self) -> None:
         """Raises `EnrolmentRefusedError` for an invalid name, role or address."""
-        if not _NODE_NAME.fullmatch(self.node):
+        if not NODE_NAME.fullmatch(self.node):
             raise EnrolmentRefusedError(
                 f"the node name {self.node[:70]!r} must have 1 to 63 lower-case letters, digits and"
                 " inner dashes"

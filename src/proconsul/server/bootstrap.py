@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from pathlib import Path
 
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
@@ -26,20 +27,30 @@ log = logging.getLogger("proconsul.server")
 
 PEER_QUERIES_MAX = 6
 PEER_QUERY_S = 5.0
+COMMIT_POLL_S = 0.01
 
 
-async def bootstrap_alone(config: ServerConfig, raft: RaftNode) -> None:
+async def bootstrap_alone(config: ServerConfig, raft: RaftNode, scope: TaskScope) -> None:
     """Begins a cluster of one server in dev mode, with `bootstrap`, or if the data directory asks for it.
 
     Unlike the setting, the file cannot start a second cluster after the server has lost its state.
     """
-    marker = None if config.data_dir is None else config.data_dir / BOOTSTRAP_ONCE_FILE
-    is_wanted = config.bootstrap or marker is None or await asyncio.to_thread(marker.exists)
+    is_wanted = config.bootstrap or config.data_dir is None
+    if config.data_dir is not None:
+        marker = config.data_dir / BOOTSTRAP_ONCE_FILE
+        if await asyncio.to_thread(marker.exists):
+            is_wanted = True
+            _ = scope.spawn("bootstrap-once", _delete_after_commit(marker, raft))
     if is_wanted and not raft.has_state:
         address = host_port(config.rpc_advertise)
         await raft.bootstrap([RaftPeer(Suffrage.VOTER, config.identity.node_id, address)])
-    if is_wanted and marker is not None:
-        await asyncio.to_thread(marker.unlink, missing_ok=True)
+
+
+async def _delete_after_commit(marker: Path, raft: RaftNode) -> None:
+    """Only a commit proves that the first configuration is on disk."""
+    while not raft.applied_index:  # noqa: ASYNC110 - it happens once in a cluster's life
+        await asyncio.sleep(COMMIT_POLL_S)
+    await asyncio.to_thread(marker.unlink, missing_ok=True)
 
 
 def may_bootstrap(servers: Sequence[ServerMeta], expect: int, datacenter: str) -> bool:

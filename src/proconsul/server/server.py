@@ -213,7 +213,7 @@ class Server:
         if self._recovery is not None:
             await asyncio.to_thread(self._recovery)
         await self.raft.start()
-        await bootstrap_alone(self.config, self.raft)
+        await bootstrap_alone(self.config, self.raft, self._scope)
         await self.network.start(self._scope, self.port.limiter)
         _ = self._scope.supervise("roles", self.context.roles.follow_log)
         _ = self._scope.supervise("metrics", self._measure)

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from proconsul.cli.main import main
+from proconsul.cli.setup.texts import gateway_unit
 from proconsul.config.load import load_config
 
 THREE = ["-server", "s1=10.0.0.1", "-server", "s2=10.0.0.2", "-server", "s3=10.0.0.3"]
@@ -38,6 +39,8 @@ def test_three_servers_with_tls_acls_and_gossip_encryption() -> None:
         assert settings.tls.verify_incoming
         assert settings.tls.verify_outgoing
         assert settings.tls.verify_server_hostname
+        assert settings.federates_through_gateways == settings.server
+        assert settings.acl.tokens.dns == Path("dc1/agents.dns.token").read_text().strip()
         keys.add(settings.encrypt.key)
     assert len(keys) == 1
 
@@ -47,6 +50,7 @@ def test_secrets_are_readable_by_their_owner_alone() -> None:
     secret = {p for p in Path().rglob("*") if p.is_file() and p.stat().st_mode & 0o077 == 0}
     assert {path.name for path in secret} == {
         "ca-key.pem", "gossip.key", "s1.token", "s2.token", "s3.token", "secrets.hcl", "server-key.pem",
+        "agents.dns.token", "s1.recovery.token", "s2.recovery.token", "s3.recovery.token",
     }  # fmt: skip
     key = Path("dc1/gossip.key").read_text().strip()
     tokens = {Path(f"dc1/s{n}.token").read_text().strip() for n in (1, 2, 3)}
@@ -94,8 +98,8 @@ def test_what_was_edited_stays_unless_force_is_given(capsys: Output) -> None:
     assert contents() == before
 
 
-def test_without_options_this_machine_is_the_only_server() -> None:
-    assert main(["setup"]) == 0
+def test_without_servers_this_machine_is_the_only_server() -> None:
+    assert main(["setup", "-output", "dc1"]) == 0
     (directory,) = (path for path in Path("dc1").iterdir() if path.is_dir())
     settings = load_config(["-config-dir", str(directory)], to_run_here=False).config
     assert settings.bootstrap
@@ -119,9 +123,11 @@ def test_wrong_options_write_nothing(options: list[str], complaint: str, capsys:
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd-analyze")
-def test_systemd_accepts_the_unit_and_finds_it_hardened() -> None:
-    assert main(["setup"]) == 0
-    (unit,) = Path().rglob("proconsul.service")
+@pytest.mark.parametrize("name", ["proconsul", "proconsul-gateway"])
+def test_systemd_accepts_the_unit_and_finds_it_hardened(name: str) -> None:
+    assert main(["setup", "-output", "dc1"]) == 0
+    Path("dc1/proconsul-gateway.service").write_text(gateway_unit(["/bin/true", "[::1]:8443"]))
+    (unit,) = Path().rglob(f"{name}.service")
     # Of the unit alone: other units of the machine are not our business
     checked = subprocess.run(
         ["systemd-analyze", "verify", "--recursive-errors=no", str(unit)],

@@ -94,7 +94,7 @@ def start(plan: Plan, config: AgentConfig, wait_s: float) -> bool:
 
 
 def _problem(plan: Plan, config: AgentConfig) -> str:
-    """Returns "" if the leader accepts the machine's token, and has the machine and its gateway as healthy."""
+    """Returns "" if the leader accepts the machine's token, and lists it and its gateway as healthy."""
     scheme, _, address = _url(config.addresses.http).partition("://")
     agent = Client(ConnectionSettings(address, scheme, config.acl.tokens.dns))
     try:
