@@ -40,7 +40,7 @@ def _check_default_deny(guide: Guide) -> None:
         assert machine.types("curl -s localhost:8500/v1/catalog/nodes") == "[]"
         assert "Permission denied" in machine.types("curl -s localhost:8500/v1/kv/greeting")
         assert "<html" in machine.types("curl -fs localhost:8500/ui/")
-    guide.machines["t1"].types("proconsul info -token-file /etc/proconsul/recovery.token")
+    guide.machines["t1"].types("proconsul info -token-file /etc/proconsul/tokens/recovery")
 
 
 def _check_firewall(guide: Guide) -> None:
@@ -66,7 +66,7 @@ def _check_secrets(guide: Guide) -> None:
         )
         assert found == ("", 1)
         own = machine.types(
-            """cat /etc/proconsul/*.token; cut -sd '"' -f 2 /etc/proconsul/secrets.hcl"""
+            """cat /etc/proconsul/tokens/*; cut -sd '"' -f 2 /etc/proconsul/secrets.hcl"""
         )
         public = machine.types("cat /run/*.log /etc/systemd/system/proconsul*") + guide.printed
         assert not [text for text in (*invitations, *own.split()) if text in public], name

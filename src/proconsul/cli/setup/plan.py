@@ -133,6 +133,8 @@ def _remote_address(flag: str, text: str) -> Address:
     with error_prefix(flag, ValueError):
         parsed = parse_address(text if has_port else host_port((text.strip("[]"), GATEWAY_PORT)))
     # A host of only zeros is a wildcard address.
-    if not re.fullmatch(r"[A-Za-z0-9.:-]+", parsed.host) or not parsed.host.strip("0.:"):
+    if not re.fullmatch(r"[A-Za-z0-9.-]+|[0-9A-Fa-f:]+", parsed.host) or not parsed.host.strip(
+        "0.:"
+    ):
         raise CommandError(f'{flag} "{text}" must name a machine, as in 192.0.2.5:{GATEWAY_PORT}')
     return parsed.host, parsed.port

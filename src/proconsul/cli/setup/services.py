@@ -17,7 +17,7 @@ from proconsul.domain.catalog import PASSING, SERF_CHECK_ID
 from proconsul.domain.enrolment import GATEWAY_SERVICE
 from proconsul.util.address import host_port
 
-GATEWAY_TOKEN_FILE = "gateway.token"
+GATEWAY_TOKEN_FILE = "tokens/gateway"
 GATEWAY_ADMIN_PORT = 19443
 """Leaves Envoy's usual port, 19000, to a sidecar on the same machine."""
 POLL_S = 0.2

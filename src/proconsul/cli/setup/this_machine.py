@@ -28,7 +28,7 @@ from proconsul.pki.pins import pinned_roots
 from proconsul.util import defaults
 
 AGENT_FILE, SECRETS_FILE, FIRST_START_FILE = "agent.hcl", "secrets.hcl", "first-start.hcl"
-MANAGEMENT_TOKEN_FILE, RECOVERY_TOKEN_FILE = "management.token", "recovery.token"
+MANAGEMENT_TOKEN_FILE, RECOVERY_TOKEN_FILE = "tokens/management", "tokens/recovery"
 _STAMP = "# Written by proconsul setup "
 
 
@@ -191,6 +191,8 @@ def _write_config(plan: Plan, obtained: Credentials) -> None:
     def write_for_service(name: str, text: str) -> None:
         tls_files.write(plan.config / name, text, 0o600 if plan.directory else 0o640)
 
+    (plan.config / "tokens").mkdir(exist_ok=True)
+    (plan.config / "tokens").chmod(plan.config.stat().st_mode)
     if plan.invitation is None:
         management = new_token()
         tls_files.write(plan.config / MANAGEMENT_TOKEN_FILE, management + "\n")
