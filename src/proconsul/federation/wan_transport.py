@@ -3,26 +3,23 @@
 The name of a member decides the route. Members of our own datacenter use the plain transport. For others,
 each packet is sent with a 4-byte big-endian length over a connection that is kept for each member (ALPN
 `consul/wan-gossip/packet`). Each stream has its own connection (`consul/wan-gossip/stream`).
-Follows `agent/consul/wanfed`, with two additions: a reader notices a closed connection before a packet is
-lost on it, and every write has a deadline.
+Follows `agent/consul/wanfed`. `packet_peer` has the sending side, and describes our additions.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import struct
 from collections.abc import Awaitable, Callable
 from operator import countOf
 from typing import TYPE_CHECKING
 
 from proconsul.federation.names import NodeNameError, split_wan_name
+from proconsul.federation.packet_peer import ACK, IDLE_S, LENGTH, WRITE_S, PacketPeer
 from proconsul.net.stream import Stream, StreamError
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
-from proconsul.runtime.channel import Channel, Overflow
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import Address
-from proconsul.util.errors import ProconsulError
 from proconsul.util.throttle import Throttle
 from proconsul.wire.memberlist_packet import PACKET_BYTES_MAX
 
@@ -33,18 +30,10 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("proconsul.wanfed")
 
-IDLE_S = 120.0
-"""A packet connection is closed after this time without packets."""
-DIAL_S = 10.0
-WRITE_S = 10.0
-QUEUE_PACKETS = 128
-"""For each member. Beyond this, the oldest are dropped, as in a full socket buffer."""
 PEERS_MAX = 4096
 DIALS_MAX, DIALS_OF_DATACENTER_MAX = 256, 32
 """How many members may wait for their first packet connection, in total and in one datacenter. A ping can
 name any member as its source, and each response then starts a TLS handshake."""
-
-_LENGTH = struct.Struct(">I")
 
 
 class WanTransport:
@@ -65,7 +54,7 @@ class WanTransport:
         self._metrics, self._on_recovered = metrics, on_recovered
         self._unreached: set[str] = set()
         self._scope = TaskScope("wan-transport")
-        self._peers: dict[str, _PacketPeer] = {}
+        self._peers: dict[str, PacketPeer] = {}
         self._dialling: dict[str, str] = {}
         """The names in `_peers` that have had no connection yet, with their datacenters."""
         self._throttle = Throttle()
@@ -114,7 +103,7 @@ class WanTransport:
                 self._log_dropped(node)
                 return
             to = Destination(datacenter, short, address)
-            peer = _PacketPeer(to, self._dialer, self._metrics, lambda ok: self._reached(node, ok))
+            peer = PacketPeer(to, self._dialer, self._metrics, lambda ok: self._reached(node, ok))
             self._peers[node] = peer
             self._dialling[node] = datacenter
             _ = self._scope.spawn(f"packets/{node}", self._run_peer(node, peer))
@@ -140,7 +129,7 @@ class WanTransport:
             return True
         return self._routed is not None and self._routed(datacenter)
 
-    async def _run_peer(self, node: str, peer: _PacketPeer) -> None:
+    async def _run_peer(self, node: str, peer: PacketPeer) -> None:
         try:
             await peer.run()
         finally:
@@ -168,9 +157,10 @@ class WanTransport:
         """Serves an accepted `consul/wan-gossip/packet` connection until it ends or is idle."""
         loop = asyncio.get_running_loop()
         try:
+            await stream.write(ACK)
             while True:
                 async with asyncio.timeout_at(loop.time() + IDLE_S + WRITE_S):
-                    (length,) = _LENGTH.unpack(await stream.read_exactly(_LENGTH.size))
+                    (length,) = LENGTH.unpack(await stream.read_exactly(LENGTH.size))
                     if length > PACKET_BYTES_MAX:
                         log.error(
                             "gossip packet size %d exceeds threshold of %d, from %s",
@@ -180,7 +170,9 @@ class WanTransport:
                         )
                         return
                     data = await stream.read_exactly(length)
-                if self._on_packet is not None:
+                    if not data:
+                        await stream.write(ACK)
+                if data and self._on_packet is not None:
                     self._on_packet(data, stream.peer.address)
                 await asyncio.sleep(0)  # Reading does not suspend while frames are buffered.
         except (StreamError, TimeoutError):
@@ -209,85 +201,3 @@ class WanTransport:
         """Closes all connections and the plain transport."""
         await self._scope.aclose()
         await self._inner.aclose()
-
-
-class _PacketPeer:
-    """Sends packets to one remote member, with a bounded queue, one task and at most one connection."""
-
-    def __init__(
-        self, to: Destination, dialer: Dialer, metrics: Metrics, reached: Callable[[bool], None]
-    ) -> None:
-        """`reached(ok)` is called when a connection succeeds, fails, or is closed by the peer."""
-        self._to, self._dialer, self._metrics = to, dialer, metrics
-        self._reached = reached
-        self.queue: Channel[bytes] = Channel(QUEUE_PACKETS, Overflow.DROP_OLDEST)
-        self.connected = False
-        self._retired = False
-
-    def retire(self, datacenter: str) -> None:
-        """Uses a new connection for the next packet, if the member belongs to `datacenter`."""
-        self._retired = self._retired or self._to.datacenter == datacenter
-
-    async def run(self) -> None:
-        """Sends queued packets. Ends after `IDLE_S` without packets, or when no connection succeeds."""
-        loop = asyncio.get_running_loop()
-        while True:
-            try:
-                async with asyncio.timeout_at(loop.time() + IDLE_S):
-                    first = await self.queue.get()
-            except TimeoutError:
-                return
-            try:
-                await self._dial_and_send(first)
-            except (ProconsulError, TimeoutError) as error:
-                # The packet is lost, like a datagram. Memberlist notices the missing acknowledgement.
-                log.debug("packet to %s in %s lost: %s", self._to.node, self._to.datacenter, error)
-                self._metrics.incr("consul.federation.packet.lost", 1)
-                self._reached(False)
-                return
-
-    async def _dial_and_send(self, first: bytes) -> None:
-        loop = asyncio.get_running_loop()
-        stream = await self._dialer.dial(self._to, Purpose.WAN_GOSSIP_PACKET, loop.time() + DIAL_S)
-        self._metrics.incr("consul.federation.packet_conn.opened", 1)
-        self.connected, self._retired = True, False
-        self._reached(True)
-        try:
-            async with TaskScope("packet-conn") as scope:
-                gone = scope.spawn("reader", _until_closed(stream))
-                await self._send_queued(stream, first, gone)
-                if gone.done():
-                    self._reached(False)
-        finally:
-            self.connected = False
-            stream.abort()
-
-    async def _send_queued(self, stream: Stream, first: bytes, gone: asyncio.Task[None]) -> None:
-        """Sends packets until the connection is idle or the peer closes it."""
-        loop = asyncio.get_running_loop()
-        data = first
-        while True:
-            async with asyncio.timeout_at(loop.time() + WRITE_S):
-                await stream.write(_LENGTH.pack(len(data)) + data)
-            if gone.done() or (not len(self.queue) and not await self._wait_for_more(gone)):
-                return
-            if self._retired:
-                return  # the packet stays queued for the next connection
-            data = await self.queue.get()
-            self._metrics.incr("consul.federation.packet_conn.reused", 1)
-
-    async def _wait_for_more(self, gone: asyncio.Task[None]) -> bool:
-        """Returns True once a packet is queued; False if the peer closed first, or nothing came."""
-        async with TaskScope("packet-wait") as scope:
-            ready = scope.spawn("queue", self.queue.wait())
-            await asyncio.wait((ready, gone), timeout=IDLE_S, return_when=asyncio.FIRST_COMPLETED)
-            return ready.done() and not gone.done()
-
-
-async def _until_closed(stream: Stream) -> None:
-    """Returns when the peer closes. The protocol is one-way, so data from the peer is dropped."""
-    try:
-        while await stream.read():
-            pass
-    except StreamError:
-        return

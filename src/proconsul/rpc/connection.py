@@ -12,9 +12,11 @@ from proconsul.domain.decoding import BATCH_BYTES
 from proconsul.net.buffer import StreamError
 from proconsul.net.stream import PushStream
 from proconsul.rpc.admission import charge_response
-from proconsul.rpc.errors import TransportError
+from proconsul.rpc.errors import ReplacedError, TransportError
+from proconsul.rpc.methods import METHODS
 from proconsul.rpc.yamux.session import YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream, write_message
+from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.time_limit import TimeLimit
 from proconsul.util.errors import RemoteError, WireError
 from proconsul.wire.netrpc import PART_BYTES, encode_request, response_decoder
@@ -23,6 +25,8 @@ RESPONSE_BYTES_MAX = 256 * 1024 * 1024
 """A response may contain a whole catalog."""
 PROBE_TIMEOUT_S = 3.0
 """After a call timed out, the server must answer a ping within this time."""
+ROUND_TRIP_S_MAX = 1.0
+"""A ping that took longer has measured a busy server, not the distance."""
 
 S = TypeVar("S", bound=PushStream)
 
@@ -81,8 +85,20 @@ class RpcClientStream(Generic[S]):
 class PooledConnection:
     """A session with one server, its idle streams, and the times and counts that the pool needs."""
 
-    def __init__(self, stream: PushStream, now: float, idle_streams_max: int) -> None:
-        self.session = YamuxSession(stream, client=True)
+    def __init__(
+        self,
+        stream: PushStream,
+        now: float,
+        idle_streams_max: int,
+        windows: ByteBudget[object] | None = None,
+    ) -> None:
+        """With `windows`, receive windows grow within that budget."""
+        self.session = YamuxSession(stream, client=True, windows=windows)
+        self.called = asyncio.Event()
+        """Set whenever a call begins."""
+        self._in_flight: dict[YamuxStream, str] = {}
+        """The method that each stream is calling."""
+        self._is_replaced = False
         self._idle: list[RpcClientStream[YamuxStream]] = []
         self._idle_streams_max = idle_streams_max
         self.calls = 0
@@ -95,6 +111,11 @@ class PooledConnection:
     def usable(self) -> bool:
         """True if a call can be started on it."""
         return self.session.usable
+
+    @property
+    def round_trip_s(self) -> float:
+        """The round-trip time to the server, or 0 until a ping has been answered."""
+        return min(self.session.core.round_trip_s or 0.0, ROUND_TRIP_S_MAX)
 
     @property
     def spare(self) -> bool:
@@ -110,14 +131,20 @@ class PooledConnection:
         Raises `RemoteError`, `TransportError`, or `TimeoutError` at `deadline` (event loop's clock).
         """
         self.calls += 1
+        self.called.set()
         client: RpcClientStream[YamuxStream] | None = None
         healthy = False
         try:
             client = self._take_idle() or await self._open(deadline)
+            self._in_flight[client.stream] = method
             with client.limit.until(deadline):
                 response = await client.call(method, body)
                 healthy = True
                 return response
+        except TransportError as error:
+            if self._is_replaced and (error.safe_to_retry or _is_read(method)):
+                raise ReplacedError(str(error), safe_to_retry=True) from error
+            raise
         except TimeoutError:
             # A slow call, or a broken route? Packets may be dropped silently, so check the connection.
             if not self.session.closed:
@@ -127,7 +154,20 @@ class PooledConnection:
             self.calls -= 1
             self.last_used = self._clock()
             if client is not None:
+                del self._in_flight[client.stream]
                 self._give_back(client, healthy=healthy)
+
+    def give_up(self) -> None:
+        """Fails reads and unsent calls with `ReplacedError`.
+
+        Writes cannot be repeated, so they wait in case the connection recovers.
+        """
+        self._is_replaced = True
+        self.session.stop_opening()
+        for stream, method in list(self._in_flight.items()):
+            if _is_read(method):
+                stream.close_nowait()
+        self.session.probe(self.session.core.config.keepalive_timeout_s)
 
     async def aclose(self) -> None:
         """Ends the session."""
@@ -154,10 +194,15 @@ class PooledConnection:
 
     def _give_back(self, client: RpcClientStream[YamuxStream], *, healthy: bool) -> None:
         has_capacity = len(self._idle) < self._idle_streams_max
-        if healthy and has_capacity and not client.stream.broken:
+        has_grown = self.session.core.has_grown(client.stream.stream_id)
+        if healthy and has_capacity and not has_grown and not client.stream.broken:
             self._idle.append(client)
         else:
             client.limit.close()
             # Closed in the normal way even if nobody waits for the response any more, because Consul's
             # servers log a reset stream as an error
             client.stream.close_nowait()
+
+
+def _is_read(method: str) -> bool:
+    return method in METHODS and METHODS[method].is_read

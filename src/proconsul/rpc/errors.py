@@ -13,6 +13,10 @@ class TransportError(ProconsulError):
         self.safe_to_retry = safe_to_retry
 
 
+class ReplacedError(TransportError):
+    """The connection fell silent, and the call can be repeated on its replacement."""
+
+
 class DeadlineError(TransportError):
     """No response came before the deadline. The call may have been executed."""
 

@@ -9,13 +9,17 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from typing import TypeAlias, cast
 
 from proconsul.net.stream import PushStream
+from proconsul.rpc import liveness
 from proconsul.rpc.connection import PooledConnection
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
-from proconsul.rpc.errors import DeadlineError, TransportError
+from proconsul.rpc.errors import DeadlineError, ReplacedError, TransportError
 from proconsul.rpc.methods import request_bytes_max
+from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError, RemoteError
@@ -34,6 +38,10 @@ IDLE_STREAMS_MAX = 32
 DIAL_TIMEOUT_S = 10.0
 BROKEN_MAX = 1024
 """How many servers are remembered because their connection broke."""
+WINDOWS_BYTES_MAX = 64 << 20
+"""Receive windows stop growing at this total, and those of one connection at half of it."""
+PROBE_ROUND_TRIPS = 5
+"""A distant server has this many round trips more to answer a probe, for retransmissions."""
 
 ConnectionKey: TypeAlias = tuple[Destination, int]
 """A server and the number of a connection to it. A number is used only while the lower ones are full."""
@@ -49,8 +57,15 @@ class ConnectionPool:
         *,
         idle_s: float = IDLE_S,
         on_reconnected: Callable[[Destination], None] | None = None,
+        is_remote: Callable[[Destination], bool] = lambda _: False,
     ) -> None:
-        """`on_reconnected` is called after a server whose connection broke has been dialled again."""
+        """`on_reconnected` is called after a server whose connection broke has been dialled again.
+
+        `is_remote` selects the servers behind a WAN. Their connections have growing receive windows, and
+        are replaced if they fall silent.
+        """
+        self._is_remote = is_remote
+        self._windows = ByteBudget[object](WINDOWS_BYTES_MAX)
         self._dialer, self._metrics, self._idle_s = dialer, metrics, idle_s
         self._on_reconnected = on_reconnected
         self._connections: dict[ConnectionKey, PooledConnection] = {}
@@ -82,7 +97,10 @@ class ConnectionPool:
                     # The peer may have closed the session long ago without our noticing.
                     if not error.safe_to_retry:
                         raise
-            return await (await self._with_capacity(to, deadline)).call(method, body, deadline)
+            while True:
+                connection = await self._with_capacity(to, deadline)
+                with suppress(ReplacedError):
+                    return await connection.call(method, body, deadline)
         except RemoteError:
             raise
         except TimeoutError:
@@ -103,6 +121,17 @@ class ConnectionPool:
             log.debug("pinging server failed: server=%s error=%s", to.node, error)
             return False
         return True
+
+    async def is_responsive(self, to: Destination, deadline: float) -> bool:
+        """Returns True if the server answers a ping, or sends other bytes behind which the answer waits."""
+        began = asyncio.get_running_loop().time()
+        if (connection := self._connections.get((to, 0))) is not None:
+            deadline += PROBE_ROUND_TRIPS * connection.round_trip_s
+        if await self.ping(to, deadline):
+            return True
+        return (
+            connection is not None and connection.usable and connection.session.core.data_at > began
+        )
 
     def retire(self, datacenter: str) -> None:
         """Makes new calls to a datacenter open new connections. Calls in progress end on the old ones."""
@@ -171,17 +200,25 @@ class ConnectionPool:
 
     async def _dial_shared(self, key: ConnectionKey) -> PooledConnection | ProconsulError:
         try:
-            return await self._dial(key)
+            connection = await self._dial(key[0])
         except ProconsulError as error:
             return error  # returned, not raised, so that the scope does not log a crashed task
+        else:
+            self._adopt(key, connection)
+            return connection
         finally:
             self._dials.pop(key, None)
 
-    async def _dial(self, key: ConnectionKey) -> PooledConnection:
-        to, loop = key[0], asyncio.get_running_loop()
+    async def _dial(self, to: Destination) -> PooledConnection:
+        loop = asyncio.get_running_loop()
         stream = await self._dialer.dial(to, Purpose.RPC_MULTI, loop.time() + DIAL_TIMEOUT_S)
         self._metrics.incr("consul.rpc.pool.dial", labels=(("datacenter", to.datacenter),))
-        connection = PooledConnection(cast("PushStream", stream), loop.time(), IDLE_STREAMS_MAX)
+        windows = self._windows if self._is_remote(to) else None
+        return PooledConnection(cast("PushStream", stream), loop.time(), IDLE_STREAMS_MAX, windows)
+
+    def _adopt(self, key: ConnectionKey, connection: PooledConnection) -> None:
+        """Makes new calls use this connection."""
+        to = key[0]
         again = key in self._broken or key in self._connections
         self._broken.pop(key, None)
         if (replaced := self._connections.get(key)) is not None:
@@ -191,7 +228,25 @@ class ConnectionPool:
             self._on_reconnected(to)
         if self._reaper is None or self._reaper.done():
             self._reaper = self._scope.supervise("reap", self._reap)
-        return connection
+        if self._is_remote(to):
+            _ = self._scope.spawn(f"watch {to.node}", self._replace_if_silent(key, connection))
+
+    async def _replace_if_silent(self, key: ConnectionKey, connection: PooledConnection) -> None:
+        to = key[0]
+        replacement = await liveness.watch(connection, partial(self._dial, to))
+        if replacement is None:
+            return
+        log.warning(
+            "replacing a silent connection, which a firewall or gateway may have dropped: "
+            "server=%s datacenter=%s", to.node, to.datacenter,
+        )  # fmt: skip
+        self._metrics.incr("consul.rpc.pool.replaced", labels=(("datacenter", to.datacenter),))
+        if self._connections.get(key) is connection:
+            self._retired.append(connection)
+            self._adopt(key, replacement)
+        else:  # it was retired, and its calls continue on the current connection
+            self._retired.append(replacement)
+        connection.give_up()
 
     async def _reap(self) -> None:
         """Closes idle and broken connections. Ends when none is left."""

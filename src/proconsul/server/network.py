@@ -51,6 +51,7 @@ class ServerNetwork:
             self.dialer,
             context.metrics,
             on_reconnected=federation.reconnected if federation else None,
+            is_remote=lambda to: to.datacenter != context.datacenter,
         )
         self.gossip = ServerGossip(
             context,

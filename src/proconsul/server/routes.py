@@ -33,7 +33,9 @@ class ServerRoutes:
         self._router, self._gossip = network.router, network.gossip
         self.send = network.connections.rpc
         self.is_leaving = False
-        self.outages = Outages(scope, self.servers, network.connections.ping, self._answers_again)
+        self.outages = Outages(
+            scope, self.servers, network.connections.is_responsive, self._answers_again
+        )
         self.request_limits = RequestLimits(
             context.metrics, lambda: raft.is_leader, context.config.request_limits
         )

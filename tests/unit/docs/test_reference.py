@@ -97,7 +97,7 @@ LIMITS = [
     ("A call", "three servers", "rpc.cross_dc:CROSS_DC_SERVERS_MAX", 3),
     ("Connecting through", "0.5 s", "federation.dialer:HEAD_START_S", 0.5),
     ("Connecting through", "5 s for", "federation.dialer:ATTEMPT_S_MAX", 5),
-    ("Connecting through", "10 s", "federation.wan_transport:DIAL_S", 10),
+    ("Connecting through", "10 s", "federation.packet_peer:DIAL_S", 10),
     ("A gateway that failed", "60 s", "federation.locator:FAILURE_MEMORY_S", 60),
     ("Joining again", "5 s", "cluster.rate:RETRY_S_MAX", 5),
     ("A gossip packet", "64 KiB", "wire.memberlist_packet:PACKET_BYTES_MAX", 64 * 1024),
@@ -120,10 +120,10 @@ LIMITS = [
     ("Leaf certificates", "8,192", "agent.mesh.leaf:ENTRIES_MAX", 8192),
     ("Open files", "65,536", "runtime.open_files:AGENT_FILES", 65_536),
     ("Responses on streams", "64 MiB", "gossip.pump:UNREAD_BYTES_MAX", 64 * MIB),
-    ("A gossip packet", "128", "federation.wan_transport:QUEUE_PACKETS", 128),
+    ("A gossip packet", "128", "federation.packet_peer:QUEUE_PACKETS", 128),
     ("First dials for gossip", "32", "federation.wan_transport:DIALS_OF_DATACENTER_MAX", 32),
     ("First dials for gossip", "256", "federation.wan_transport:DIALS_MAX", 256),
-    ("An idle connection for gossip", "2 minutes", "federation.wan_transport:IDLE_S", 120),
+    ("An idle connection for gossip", "2 minutes", "federation.packet_peer:IDLE_S", 120),
 ]
 
 

@@ -12,9 +12,10 @@ from federation_support import run_in_memory, soon
 from gossip_in_memory import MemoryNetwork, MemoryTransport
 from memory_stream import MemoryStream, memory_pair
 
-from proconsul.federation import wan_transport
+from proconsul.federation import packet_peer, wan_transport
 from proconsul.federation.names import NodeNameError
-from proconsul.federation.wan_transport import QUEUE_PACKETS, WanTransport
+from proconsul.federation.packet_peer import ACK, QUEUE_PACKETS
+from proconsul.federation.wan_transport import WanTransport
 from proconsul.net.stream import PeerInfo, Stream, StreamError
 from proconsul.rpc.dialer import Destination, DialStage, HopError, Purpose
 from proconsul.telemetry.metrics import Metrics
@@ -181,8 +182,29 @@ def test_the_queue_is_bounded_and_drops_the_oldest() -> None:
     with_transport(test)
 
 
+def test_unacknowledged_packets_are_sent_again_on_a_new_connection(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(packet_peer, "ACK_S_MAX", 0.5)
+
+    async def test(it: Fixture) -> None:
+        it.transport.send_packet("s1.dc2", NOWHERE, b"before the offer")
+        await until(lambda: it.dialer.far)
+        far = it.dialer.far[0]
+        assert await packet(far) == b"before the offer"
+        for data in (b"confirmed", b"lost"):
+            await far.write(ACK)
+            await asyncio.sleep(0.01)
+            it.transport.send_packet("s1.dc2", NOWHERE, data)
+            assert [await packet(far), await packet(far)] == [data, b""]
+        await until(lambda: len(it.dialer.far) == 2)
+        assert await packet(it.dialer.far[1]) == b"lost"
+
+    with_transport(test)
+
+
 def test_an_idle_connection_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(wan_transport, "IDLE_S", 0.02)
+    monkeypatch.setattr(packet_peer, "IDLE_S", 0.02)
 
     async def test(it: Fixture) -> None:
         it.transport.send_packet("s1.dc2", NOWHERE, b"one")
@@ -197,7 +219,7 @@ def test_an_idle_connection_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_peer_that_takes_nothing_is_left(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(wan_transport, "WRITE_S", 0.03)
+    monkeypatch.setattr(packet_peer, "WRITE_S", 0.03)
 
     async def test(it: Fixture) -> None:
         for _ in range(20):
@@ -266,8 +288,9 @@ def test_packets_that_came_in() -> None:
         data = b"".join(struct.pack(">I", len(f)) + f for f in frames)
         for start in range(0, len(data), 1000):
             await theirs.write(data[start : start + 1000])
-        await until(lambda: len(it.packets) == 3)
-        assert it.packets == [(f, peer.address) for f in frames]
+        await until(lambda: len(it.packets) == 2)
+        assert it.packets == [(f, peer.address) for f in frames if f]
+        assert await theirs.read_exactly(2) == ACK * 2, "the offer, and the empty frame's"
         await theirs.write(b"\x00\x00")
         await theirs.write_eof()
         await serving

@@ -1,7 +1,8 @@
 """A yamux session without I/O. Bytes go in; events and bytes come out.
 
 Follows hashicorp/yamux with its defaults, as Consul uses it: window 256 KB, backlog 256, a keepalive ping
-every 30 s, which must be answered within 10 s. Every change of a stream's state happens in this file.
+every 30 s, which must be answered within 10 s. Unlike there, windows can grow (`yamux.window`), and a ping
+does not time out while other bytes arrive. Every change of a stream's state happens in this file.
 
 The states of a stream, depending on who has sent SYN, FIN or RST:
 
@@ -14,6 +15,8 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from proconsul.rpc.yamux.window import WINDOW_BYTES_MAX, ReadRate
+from proconsul.runtime.budget import ByteBudget
 from proconsul.util.errors import ProconsulError, WireError
 from proconsul.wire import yamux as wire
 
@@ -102,6 +105,10 @@ class _Stream(Struct):
     """How many bytes the peer may still send."""
     unreported: int = 0
     """Bytes that were consumed, but not yet added to the peer's window."""
+    growth: int = 0
+    """receive_window + unread bytes + unreported <= config.window + growth, unless it is abandoned."""
+    rate: ReadRate | None = None
+    """None if the window cannot grow."""
     acknowledged: bool = False
     fin_sent: bool = False
     fin_received: bool = False
@@ -119,8 +126,19 @@ DROPPED_BYTES_MAX = 64 << 20
 class SessionCore:
     """One side of a session. `client` is the side that opened the connection, with odd stream IDs."""
 
-    def __init__(self, config: YamuxConfig, *, client: bool, now: float) -> None:
-        self.config = config
+    def __init__(
+        self,
+        config: YamuxConfig,
+        *,
+        client: bool,
+        now: float,
+        windows: ByteBudget[object] | None = None,
+    ) -> None:
+        """With `windows`, the windows of the streams that we open may grow, and are charged to it."""
+        self.config, self._windows = config, windows
+        self._frame_bytes_max = config.window if windows is None else WINDOW_BYTES_MAX
+        self.heard_at = self.data_at = now
+        """When the last bytes arrived, and the last data of a stream."""
         self._next_id = 1 if client else 2
         self._peer_parity = 0 if client else 1
         self._streams: dict[int, _Stream] = {}
@@ -142,7 +160,7 @@ class SessionCore:
         self._ping_deadline: float | None = None
         self._next_keepalive = now + config.keepalive_interval_s
         self.round_trip_s: float | None = None
-        """Measured with the last answered ping."""
+        """The minimum over all answered pings, which leaves out the time in queues."""
         self.local_go_away = self.remote_go_away = False
         self.failure: str | None = None
 
@@ -168,6 +186,8 @@ class SessionCore:
             raise SessionClosedError("too many streams wait for the peer")
         stream_id, self._next_id = self._next_id, self._next_id + 2
         stream = _Stream(receive_window=self.config.window)
+        if self._windows is not None:
+            stream.rate = ReadRate()
         self._streams[stream_id] = stream
         self._unacknowledged += 1
         self._frame(wire.WINDOW_UPDATE, wire.SYN, stream_id, self._extra_window())
@@ -196,18 +216,27 @@ class SessionCore:
     def consumed(self, stream_id: int, count: int) -> bool:
         """Reports that the application has read `count` bytes.
 
-        Extends the window once half of it is used, and returns True if it did.
+        Extends the window once half of its initial size is used, and returns True if it did.
         """
         stream = self._streams.get(stream_id)
         if stream is None or self.failure is not None:
             return False
         stream.unreported += count
+        if stream.rate is not None and self.round_trip_s:
+            stream.rate.add(count, self.heard_at, self.round_trip_s)
         if stream.unreported < self.config.window // 2 or stream.fin_received:
             return False
-        stream.receive_window += stream.unreported
-        self._frame(wire.WINDOW_UPDATE, 0, stream_id, stream.unreported)
+        credit = stream.unreported + self._resize_window(stream)
         stream.unreported = 0
-        return True
+        if credit:
+            stream.receive_window += credit
+            self._frame(wire.WINDOW_UPDATE, 0, stream_id, credit)
+        return credit > 0
+
+    def has_grown(self, stream_id: int) -> bool:
+        """True if the stream holds a part of the budget for windows. Closing it frees that part."""
+        stream = self._streams.get(stream_id)
+        return stream is not None and stream.growth > 0
 
     def end(self, stream_id: int) -> None:
         """Closes our side of the stream."""
@@ -225,6 +254,7 @@ class SessionCore:
         stream = self._streams.get(stream_id)
         if stream is not None:
             stream.abandoned = True
+            self._release_window(stream)
 
     def reset(self, stream_id: int) -> None:
         """Resets the stream immediately."""
@@ -244,7 +274,7 @@ class SessionCore:
             self._frame(wire.GO_AWAY, 0, 0, wire.GO_AWAY_NORMAL)
 
     def ping(self, now: float, timeout_s: float | None = None) -> None:
-        """Sends a ping. If it is not answered within `timeout_s`, the session fails."""
+        """Sends a ping. If nothing arrives within `timeout_s`, the session fails."""
         deadline = now + (self.config.keepalive_timeout_s if timeout_s is None else timeout_s)
         if self._ping_deadline is not None:
             self._ping_deadline = min(self._ping_deadline, deadline)
@@ -261,6 +291,9 @@ class SessionCore:
         """Handles bytes from the connection and returns events. If `behind`, call it again with b""."""
         if self.failure is not None:
             return []
+        self.heard_at = now
+        if self._ping_deadline is not None:  # the answer may wait behind a long response
+            self._ping_deadline = max(self._ping_deadline, now + self.config.keepalive_timeout_s)
         try:
             self._parse(data, now)
         except WireError as error:
@@ -317,6 +350,7 @@ class SessionCore:
                 chunk = buffer[offset : offset + self._data_left]
                 offset += len(chunk)
                 self._data_left -= len(chunk)
+                self.data_at = now
                 self._deliver(self._data_stream, chunk)
                 continue
             if size - offset < wire.HEADER_BYTES:
@@ -339,7 +373,7 @@ class SessionCore:
                     raise WireError("yamux: recv window exceeded")
                 stream.receive_window -= header.length
                 self._frames += DATA_FRAMES
-            elif header.length > self.config.window:
+            elif header.length > self._frame_bytes_max:
                 raise WireError("yamux: recv window exceeded")
             self._data_left, self._data_stream = header.length, header.stream_id
         elif header.kind == wire.WINDOW_UPDATE:
@@ -428,7 +462,8 @@ class SessionCore:
         if header.flags & wire.SYN:
             self._frame(wire.PING, wire.ACK, 0, header.length)
         elif self._ping_sent_at is not None and header.length == self._ping_value:
-            self.round_trip_s = now - self._ping_sent_at
+            sample_s = now - self._ping_sent_at
+            self.round_trip_s = min(sample_s, self.round_trip_s or sample_s)
             self._ping_sent_at = self._ping_deadline = None
             self._next_keepalive = now + self.config.keepalive_interval_s
 
@@ -443,6 +478,24 @@ class SessionCore:
         else:
             self._fail("unexpected go away received")
 
+    def _resize_window(self, stream: _Stream) -> int:
+        """Returns the change of the window in bytes. It can shrink only by withholding credit."""
+        if stream.rate is None or self._windows is None:
+            return 0
+        wanted = max(0, stream.rate.window - self.config.window)
+        change = max(wanted - stream.growth, -stream.unreported)
+        if change <= 0:
+            self._windows.add(self, change)
+        elif not self._windows.try_add(self, change):
+            return 0
+        stream.growth += change
+        return change
+
+    def _release_window(self, stream: _Stream) -> None:
+        if self._windows is not None:
+            self._windows.add(self, -stream.growth)
+            stream.growth, stream.rate = 0, None
+
     def _extra_window(self) -> int:
         return self.config.window - wire.INITIAL_WINDOW
 
@@ -451,6 +504,7 @@ class SessionCore:
 
     def _forget(self, stream_id: int) -> None:
         stream = self._streams.pop(stream_id)
+        self._release_window(stream)
         if stream_id % 2 == self._peer_parity:
             self._peers_streams -= 1
             if not stream.acknowledged:
@@ -463,6 +517,8 @@ class SessionCore:
         if self.failure is None:
             self.failure = reason
             self._streams.clear()
+            if self._windows is not None:
+                self._windows.release(self)
             self._events.append(SessionFailed(reason))
 
     def _take_events(self) -> list[YamuxEvent]:

@@ -74,17 +74,21 @@ class YamuxSession:
         on_stream: Callable[[YamuxStream], None] | None = None,
         budget: Budget | None = None,
         everywhere: ByteBudget[Holder] | None = None,
+        windows: ByteBudget[object] | None = None,
     ) -> None:
         self._budget, self._everywhere = budget, everywhere
         self._unfinished = self._busy = 0
         self._overloaded = self._catching_up = self._reading_paused = False
         self._loop = asyncio.get_running_loop()
         self.lower = stream
-        self.core = SessionCore(YamuxConfig(), client=client, now=self._loop.time())
+        self.core = SessionCore(
+            YamuxConfig(), client=client, now=self._loop.time(), windows=windows
+        )
         self._streams: dict[int, YamuxStream] = {}
         self._on_stream = on_stream
         self._can_open = WaiterSet()
         self._over = WaiterSet()
+        self._heard = WaiterSet()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
         self._flush_scheduled = self._is_corked = False
@@ -129,10 +133,23 @@ class YamuxSession:
         return stream
 
     def probe(self, timeout_s: float) -> None:
-        """Closes the session unless the peer answers a ping within `timeout_s`."""
+        """Sends a ping, and closes the session if nothing arrives within `timeout_s`."""
         self.core.ping(self._loop.time(), timeout_s)
         self.flush()
         self._arm()
+
+    async def stays_silent(self, heard_at: float, duration_s: float) -> bool:
+        """Returns True after `duration_s`, or False once `core.heard_at` changes or the session ends."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(duration_s):
+                while self.core.heard_at == heard_at and not self.closed:
+                    await self._heard.wait()
+        return self.core.heard_at == heard_at and not self.closed
+
+    def stop_opening(self) -> None:
+        """Makes `open_stream` fail, also for those that wait in it, as after the peer's go-away."""
+        self.core.remote_go_away = True
+        self._can_open.wake()
 
     def go_away(self) -> None:
         """Tells the peer to open no more streams."""
@@ -161,6 +178,7 @@ class YamuxSession:
     def data_received(self, data: bytes) -> None:
         corked_chunks = self.core.output_chunks if self._is_corked else 0
         events = self.core.receive(data, self._loop.time())
+        self._heard.wake()
         if events:
             self._handle(events)
         if self.core.output_chunks > corked_chunks:
@@ -358,6 +376,7 @@ class YamuxSession:
         self._lose(list(streams.values()), StreamError(f"session shutdown: {reason}"))
         self._can_open.wake()
         self._over.wake()
+        self._heard.wake()
         if reason == "keepalive timeout":
             self.lower.abort()
 

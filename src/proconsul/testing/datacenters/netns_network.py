@@ -23,10 +23,12 @@ from proconsul.testing.datacenters.spec import (
     Host,
     HostRole,
     WanAddress,
+    WanLink,
     WorldError,
     WorldSpec,
     node_name,
 )
+from proconsul.testing.datacenters.wan_emulator import WanEmulator
 
 _LAN_ROUTER = "10.10.0.1"
 _WAN_ROUTER = "198.51.100.254"
@@ -45,6 +47,7 @@ class NetnsNetwork:
         self._moves = itertools.count(101)
         self._publisher = Publisher()
         self._published: dict[str, int] = {}
+        self._emulator: WanEmulator | None = None
 
     @property
     def kind(self) -> str:
@@ -133,6 +136,9 @@ class NetnsNetwork:
 
     def remove(self) -> None:
         self._publisher.close()
+        if self._emulator is not None:
+            self._emulator.close()
+            self._emulator = None
         for name in reversed(self._namespaces):
             netns.remove(name)
         self._namespaces.clear()
@@ -209,12 +215,29 @@ class NetnsNetwork:
         argv = ["iptables", "-I" if on else "-D", "FORWARD", "-j", "DROP"]
         netns.run(netns.command(self._prefix + "-wan", argv))
 
+    def shape_wan(self, link: WanLink) -> None:
+        """Sets delay, loss and bandwidth between datacenters, also for open connections."""
+        self._emulated_wan().shape(link)
+
+    def forget_connections(self) -> None:
+        """Silently drops all further packets of the open TCP connections between datacenters."""
+        self._emulated_wan().forget()
+
     def namespace(self, host: Host) -> str:
         """Returns the name of the host's namespace."""
         return self._name(host)
 
     def use_resolver(self, host: Host, address: str) -> None:
         netns.resolver(self._name(host), address)
+
+    def _emulated_wan(self) -> WanEmulator:
+        if self._emulator is None:
+            wan = self._prefix + "-wan"
+            # Delayed packets come from another interface than the route to their source has
+            interfaces = ("all", "default", "wan0")
+            self._sysctl(wan, *(f"net.ipv4.conf.{name}.rp_filter=0" for name in interfaces))
+            self._emulator = WanEmulator(wan, "wan0")
+        return self._emulator
 
     def _add_router(self, datacenter: str, hosts: Sequence[Host]) -> None:
         router, wan = self._namespace(f"{datacenter}-r"), self._prefix + "-wan"

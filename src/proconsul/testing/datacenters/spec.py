@@ -65,6 +65,21 @@ class AclSpec:
 
 
 @dataclass(frozen=True, slots=True)
+class WanLink:
+    """The quality of the network between any two datacenters."""
+
+    round_trip_s: float = 0.0
+    loss: float = 0.0
+    """The share of packets that are dropped in each direction, from 0 to 1."""
+    bytes_per_s: float = 0.0
+    """The bandwidth of each WAN address for sending. 0 means no limit."""
+
+    def __post_init__(self) -> None:
+        if not (self.round_trip_s >= 0 and 0 <= self.loss <= 1 and self.bytes_per_s >= 0):
+            raise WorldError(f"{self}: no value may be negative, and loss is a share from 0 to 1")
+
+
+@dataclass(frozen=True, slots=True)
 class DatacenterSpec:
     name: str
     servers: int = 1
@@ -95,6 +110,8 @@ class WorldSpec:
     """Settings that are added to the configuration of every agent."""
     managed_ca: bool = False
     """True for `agent_ca.enabled`. Hosts must start for the first time before a rotation ends."""
+    wan: WanLink | None = None
+    """Delay and loss between the datacenters. It needs network namespaces."""
 
     @property
     def primary(self) -> DatacenterSpec:

@@ -96,6 +96,10 @@ class World:
     def build(self) -> None:
         """Creates only the network, and the hosts' files."""
         self.network.build(self.hosts)
+        if self.spec.wan is not None:
+            if not isinstance(self.network, NetnsNetwork):
+                raise WorldError("a WAN with delay or loss needs network namespaces: run as root")
+            self.network.shape_wan(self.spec.wan)
         self._publish_gateways()
         for host in self.hosts:
             self._prepare(host)
