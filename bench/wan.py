@@ -78,7 +78,8 @@ def measure(software: Software, rounds: int, lossy_s: float) -> Figures:
         network.shape_wan(DISTANT)
         # Each has its own outage, because a read would reveal the lost connection to replication.
         for key, use in (("reads", _read), ("replication", _replicate)):
-            figures[key] = max(_recovery_s(network, partial(use, world)) for _ in range(rounds))
+            pauses = [1 + 2 * number / rounds for number in range(rounds)]
+            figures[key] = max(_recovery_s(network, partial(use, world), each) for each in pauses)
     return figures
 
 
@@ -90,10 +91,11 @@ def _large_read_s(world: World) -> float:
     return time.monotonic() - began
 
 
-def _recovery_s(network: NetnsNetwork, use: Callable[[], None]) -> float:
-    """The connections are lost right after their last use, which is the worst case for a keepalive."""
+def _recovery_s(network: NetnsNetwork, use: Callable[[], None], pause_s: float) -> float:
+    """The connections are lost `pause_s` after their last use, to meet keepalives in different phases."""
     time.sleep(SETTLE_S)
     use()
+    time.sleep(pause_s)
     network.forget_connections()
     began = time.monotonic()
     use()

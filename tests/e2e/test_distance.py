@@ -19,7 +19,7 @@ def test_long_responses_are_fast_and_forgotten_connections_are_replaced(worlds: 
     telemetry = {"telemetry": {"prometheus_retention_time": "10m"}}
     spec = world_spec(2, wan=WanLink(ROUND_TRIP_S), acl=AclSpec(), agent_config=telemetry)
     network = NetnsNetwork()
-    with worlds(spec, network, ready_s=120) as world:
+    with worlds(spec, network) as world:
         primary, secondary = (world.api(host, 30) for host in world.gateways())
         for number in range(16):
             primary.kv_put(f"large/{number}", "x" * 500_000)
