@@ -242,7 +242,6 @@ class ConnectionPool:
         )  # fmt: skip
         self._metrics.incr("consul.rpc.pool.replaced", labels=(("datacenter", to.datacenter),))
         if self._connections.get(key) is connection:
-            self._retired.append(connection)
             self._adopt(key, replacement)
         else:  # it was retired, and its calls continue on the current connection
             self._retired.append(replacement)
