@@ -109,8 +109,8 @@ class Rotation:
         """A leader routine of the primary. It ends each phase once nobody is awaited."""
         context = self._context
         while True:
-            _, state, watch = context.store.metadata.get(AGENT_CA)
-            if state is None:
+            found = context.store.metadata.get(AGENT_CA)
+            if (state := found.value) is None:
                 log.error(
                     "%s is the primary, but has no CA for agents, so no certificate is renewed;"
                     " restore a snapshot, or promote another datacenter", context.datacenter,
@@ -121,7 +121,7 @@ class Rotation:
                 await self._advance(state.trust)
                 await asyncio.sleep(POLL_S)
                 continue
-            await next_change([watch])
+            await next_change([found.watch])
 
     async def _advance(self, trust: Trust) -> None:
         if _evaluate(trust, await self._progress(trust)).waiting:
