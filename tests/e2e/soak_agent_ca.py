@@ -24,7 +24,8 @@ SLOW_S = 180.0
 
 @contextmanager
 def _under_calls(worlds: Worlds) -> Iterator[World]:
-    with worlds(managed_spec(2, 3, performance={}), ready_s=SLOW_S) as world:
+    with worlds(managed_spec(2, 3, performance={})) as world:
+        proof.whole(world, SLOW_S)
         mesh = CallingMesh(world)
         mesh.start("dc1", "dc2")
         with mesh.losing_no_call(mesh.routes("dc1", "dc2")):
@@ -100,6 +101,7 @@ def test_both_leaders_are_killed_in_each_phase(worlds: Worlds) -> None:
 def test_a_server_and_a_client_that_miss_a_rotation_catch_up(worlds: Worlds) -> None:
     spec = replace(managed_spec(1, 3), datacenters=(DatacenterSpec("dc1", 3, 0, clients=1),))
     with worlds(spec) as world:
+        proof.ready(world, SLOW_S)
         first, dead = world.hosts[0], world.hosts[-2:]
 
         def all_have_confirmed() -> None:
@@ -126,6 +128,7 @@ def test_a_datacenter_that_was_off_until_all_certificates_expired_comes_back(
 ) -> None:
     spec = replace(managed_spec(1, 3, "20s"), datacenters=(DatacenterSpec("dc1", 3, 0, clients=1),))
     with worlds(spec) as world:
+        proof.ready(world, SLOW_S)
         client = world.hosts[-1]
         code, text = tls_command(world, client, "ca", "rotate")  # gives all a short certificate
         assert code == 0, text

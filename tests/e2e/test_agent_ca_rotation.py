@@ -36,6 +36,7 @@ def _has_connected(admin: Api, times: int) -> None:
 
 def test_rotation_and_renewal_lose_no_call(worlds: Worlds) -> None:
     with worlds(managed_spec(2, 1, ttl="30s")) as world:
+        proof.whole(world)
         mesh, client, server = CallingMesh(world), world.host("dc2-g1"), world.host("dc1-s1")
         envoy = _envoy_over_tls(mesh, client)
         mesh.start("dc1", "dc2")

@@ -13,7 +13,7 @@ from typing_extensions import override
 
 from proconsul.domain.base import GoStruct
 from proconsul.domain.errors import DomainError
-from proconsul.domain.options import QueryMeta, WriteRequest
+from proconsul.domain.options import WriteRequest
 from proconsul.domain.system_metadata import Record
 
 
@@ -203,9 +203,11 @@ class SignedRequest(WriteRequest, frozen=True):
     signature: str = ""
 
 
-class TrustResponse(QueryMeta, frozen=True):
+class TrustResponse(GoStruct, frozen=True):
     """The CA's public state, and the certificate chain if one was signed."""
 
+    index: int = 0
+    """The last change of the state. `AgentCA.Trust` waits for another one."""
     trust: Trust = Trust()
     certificate: str = ""
 
