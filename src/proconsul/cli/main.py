@@ -69,6 +69,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "federation revoke": (".federation.invitations:REVOKE", "Revokes an invitation"),
     "federation matrix": (".federation.matrix:MATRIX", "Shows which datacenter reaches which"),
     "federation promote": (".federation.promote:PROMOTE", "Makes a datacenter the primary"),
+    "federation remove": (".federation.remove:COMMAND", "Removes a datacenter"),
     "federation test": (".federation.matrix:TEST", "Tests one path hop by hop"),
     "federation status": (
         ".federation.status:COMMAND",

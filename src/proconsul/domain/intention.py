@@ -152,6 +152,8 @@ class IndexedIntentionMatches(QueryMeta, frozen=True, gc=False):
     """One list for each requested name, sorted by precedence."""
 
     matches: list[list[Intention] | None] | None = None
+    removed_datacenters: tuple[str, ...] | UnsetType = UNSET
+    """Their services are denied regardless of the intentions. Consul does not have this field."""
 
 
 class IntentionRequest(WriteRequest, frozen=True, gc=False):

@@ -120,9 +120,9 @@ def _guards(access: ServiceAccess, is_http: bool) -> tuple[bytes, list[_Guard]]:
     filters = () if is_http else (encode(_rbac_filter(allowed)),)
     guards = [_Guard((), digest, filters, encode(caller_check(access, is_http=is_http)))]
     for hint, names in _sources_by_hint(access).items():
-        own = ServiceAccess({name: access.sources[name] for name in names}, others=False)
+        own = replace(access, sources={name: access.sources[name] for name in names}, others=False)
         digest = digest_of(encode(rules(own)), _DIGEST_BYTES)
-        only_these = connection_guard(ServiceAccess(dict.fromkeys(names, True), others=False))
+        only_these = connection_guard(replace(own, sources=dict.fromkeys(names, True)))
         check = caller_check(own, is_http=is_http)
         guards.append(_Guard((hint,), digest, (encode(only_these),), encode(check)))
     return encode(allowed), guards

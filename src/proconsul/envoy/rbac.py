@@ -33,9 +33,6 @@ _PATTERN_CHARS = len("(?:[^/?#][^/?#]*)?|")
 """What a pattern adds to the prefix of a name."""
 _END = " "
 """Marks the end of a name. A SPIFFE ID has no spaces."""
-_BEFORE_NAME = "spiffe://[^/]+/ns/default/dc/[^/]+/svc/"
-_ANY_SERVICE = f"{_BEFORE_NAME}[^/?#]+"
-"""Agents have certificates from the same authority, and must not pass for services."""
 
 
 class ServiceAccess(Struct, frozen=True):
@@ -44,12 +41,16 @@ class ServiceAccess(Struct, frozen=True):
     sources: Mapping[str, Grant]
     """The services whose grant differs from `others`."""
     others: Grant
+    removed_datacenters: tuple[str, ...] = ()
+    """No service of these datacenters may call."""
 
     def without_permissions(self) -> ServiceAccess:
         """Returns the access for connections whose requests are not seen. Permissions then deny."""
         others = self.others is True
         exceptions = (name for name, grant in self.sources.items() if (grant is True) != others)
-        return ServiceAccess(dict.fromkeys(exceptions, not others), others)
+        return ServiceAccess(
+            dict.fromkeys(exceptions, not others), others, self.removed_datacenters
+        )
 
 
 def access_of(intentions: Iterable[Intention], *, default_allows: bool) -> ServiceAccess:
@@ -76,7 +77,8 @@ def rules(access: ServiceAccess) -> Any:
 
 def _policies(access: ServiceAccess) -> Iterator[Any]:
     """Yields a named policy for each source that may call, and one for all others."""
-    is_service = _principal(regex=_ANY_SERVICE)
+    # Agents have certificates from the same authority, and must not pass for services.
+    is_service = _principal(regex=f"{_before_name(access)}[^/?#]+")
     for name, grant in access.sources.items():
         suffix = _suffix(name)
         yield from _allow(suffix, [_principal(suffix=suffix), is_service], grant)
@@ -89,14 +91,24 @@ def allowed_identities(access: ServiceAccess) -> list[Any]:
     """Returns at least one matcher of text. The SPIFFE ID of each service that may connect fits one."""
     access = access.without_permissions()
     names = [_in_uri(name) for name in sorted(access.sources)]
-    if not access.others:
+    if access.others:
+        patterns = _all_except([name for name in names if len(name) <= DENIED_NAME_MAX])
+    elif names and access.removed_datacenters:
+        patterns = [re.escape(name) for name in names]
+    else:
         return [{"suffix": f"/svc/{name}"} for name in names] or [{"exact": "nobody"}]
-    patterns = _all_except([name for name in names if len(name) <= DENIED_NAME_MAX])
-    matchers = []
+    matchers, before_name = [], _before_name(access)
     for first in range(0, len(patterns), PATTERNS_PER_MATCHER):
         choice = "|".join(patterns[first : first + PATTERNS_PER_MATCHER])
-        matchers.append(string_matcher(regex=f"{_BEFORE_NAME}(?:{choice})"))
+        matchers.append(string_matcher(regex=f"{before_name}(?:{choice})"))
     return matchers
+
+
+def _before_name(access: ServiceAccess) -> str:
+    """Returns a regular expression for the SPIFFE IDs of the remaining datacenters, up to the name."""
+    removed = list(access.removed_datacenters)
+    datacenter = f"(?:{'|'.join(_all_except(removed))})" if removed else "[^/]+"
+    return f"spiffe://[^/]+/ns/default/dc/{datacenter}/svc/"
 
 
 def _all_except(names: list[str]) -> list[str]:

@@ -31,6 +31,7 @@ from proconsul.net.tls_errors import TlsError
 from proconsul.rpc import enrolment
 from proconsul.rpc.dialer import TYPE_BYTE_TLS, TYPE_BYTE_TLS_INSECURE, Purpose
 from proconsul.rpc.limits import ConnectionLimiter, SharedLimits
+from proconsul.rpc.removed_peers import RemovedPeers
 from proconsul.rpc.yamux.session import Budget, YamuxSession
 from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.runtime.loops import EventLoop
@@ -108,6 +109,7 @@ class RpcListener:
         self._config, self._handlers, self._metrics, self._tls = config, handlers, metrics, tls
         self.limiter = ConnectionLimiter(config.max_conns_per_client)
         """Assign `limiter.gateways` when the known gateways change."""
+        self.removed = RemovedPeers(config.domain)
         self.shared = SharedLimits(config.value_bytes_max)
         self._streams = ConnectionLimiter(0)
         """Counts multiplexed streams by the keys of `limiter`, on the main loop."""
@@ -262,6 +264,11 @@ class RpcListener:
             await self._dispatch(stream, purpose, connection)
 
     async def _dispatch(
+        self, stream: PushStream, purpose: Purpose, connection: _Connection
+    ) -> None:
+        await self.removed.serve(stream, partial(self._hand_over, stream, purpose, connection))
+
+    async def _hand_over(
         self, stream: PushStream, purpose: Purpose, connection: _Connection
     ) -> None:
         handlers = self._handlers

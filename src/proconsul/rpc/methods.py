@@ -31,6 +31,7 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.config_entries import messages as ce
 from proconsul.domain.discovery_chain import types as dc
 from proconsul.domain.held_certificates import Census
+from proconsul.domain.removal import Removal, RemovalRequest
 from proconsul.rpc.table import (
     LARGE_REQUEST_BYTES_MAX,
     REQUEST_BYTES_MAX,
@@ -150,6 +151,7 @@ INTERNAL_REPLICATION_PROBLEMS = _write(
 FEDERATION_ROLES = Method("Federation.Roles", p.RolesRequest, p.RolesResponse, _HERE)
 FEDERATION_INSPECT = Method("Federation.Inspect", p.PromoteRequest, p.ServerFacts, _HERE)
 FEDERATION_PROMOTE = _write("Federation.Promote", p.PromoteRequest, p.PromotionPlan)
+FEDERATION_REMOVE = _write("Federation.Remove", RemovalRequest, Removal, _PRIMARY)
 FEDERATION_CATCH_UP = _write("Federation.CatchUp", p.PromoteRequest, int)
 FEDERATION_PRIMARY = Method("Federation.Primary", o.DCSpecificRequest, p.PrimaryStatus)
 FEDERATION_CONFLICTS = Method("Federation.Conflicts", o.DCSpecificRequest, list[p.Conflict])

@@ -138,6 +138,11 @@ class ConnectionPool:
         for key in [key for key in self._connections if key[0].datacenter == datacenter]:
             self._retired.append(self._connections.pop(key))
 
+    def disconnect(self, datacenter: str) -> None:
+        """Closes the current connections to a datacenter. Their calls fail."""
+        for key in [key for key in self._connections if key[0].datacenter == datacenter]:
+            self._connections.pop(key).session.abort()
+
     def moved(self, to: Destination) -> None:
         """Closes connections and dials to this server's old addresses. `to` has its new one.
 

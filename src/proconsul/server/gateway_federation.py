@@ -194,7 +194,9 @@ class Federation:
             wanted.add(identity.primary_datacenter)
         return [
             datacenter
-            for datacenter in sorted(wanted - {identity.datacenter})
+            for datacenter in sorted(
+                wanted - {identity.datacenter} - self._context.roles.current.removed
+            )
             if self.locator.known(datacenter) and not gossip.wan_index.has_alive(datacenter)
         ]
 

@@ -76,6 +76,10 @@ class ServerPort:
                 "is another agent running here? Change bind_addr or ports.server"
             ) from error
 
+    def refuse(self, datacenters: frozenset[str]) -> None:
+        """Refuses the certificates of exactly these datacenters, also on open connections."""
+        self._own.post(self._listener.removed.refuse, datacenters)
+
     async def aclose(self) -> None:
         """Closes the port and all its connections."""
         await self._own.run(self._listener.aclose())

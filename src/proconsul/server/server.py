@@ -45,6 +45,7 @@ from proconsul.server.operator.status import RaftViews
 from proconsul.server.port import ServerPort
 from proconsul.server.promotion.exchange import RoleExchange
 from proconsul.server.readiness import Readiness
+from proconsul.server.removal.enforcement import keep_out
 from proconsul.server.routes import ServerRoutes
 from proconsul.server.subsystems import subsystems
 from proconsul.telemetry.metrics import Metrics
@@ -217,6 +218,9 @@ class Server:
         await self.network.start(self._scope, self.port.limiter)
         _ = self._scope.supervise("roles", self.context.roles.follow_log)
         _ = self._scope.supervise("metrics", self._measure)
+        _ = self._scope.supervise(
+            "removal", partial(keep_out, self.context, self.network, self.port)
+        )
         for subsystem in self.subsystems:
             for name, loop in subsystem.loops.items():
                 _ = self._scope.supervise(name, loop)

@@ -23,6 +23,7 @@ from proconsul.server.promotion.endpoints import Promotions, promotion
 from proconsul.server.promotion.handover import catch_up
 from proconsul.server.promotion.plan import Planner
 from proconsul.server.queries.endpoints import prepared_queries
+from proconsul.server.removal.endpoints import removal
 from proconsul.server.replication.endpoints import replication
 from proconsul.server.reports.endpoints import ReportRelay, reports
 from proconsul.server.sessions.endpoints import sessions
@@ -61,6 +62,7 @@ def subsystems(server: Server) -> list[Subsystem]:
     return [
         promotion(context, promotions, planner, server.role_exchange),
         *found,
+        removal(context, network.gossip, server.role_exchange),
         replication(context, replicators),
         reports(context, relay, port, replicators, server.raft, server.views),
     ]

@@ -43,6 +43,7 @@ ELSEWHERE = {
     "Invitation.List",
     "Invitation.Redeem",
     "Invitation.Revoke",
+    "Federation.Remove",
     "Federation.Roles",
     "Federation.Inspect",
     "Federation.Promote",

@@ -89,7 +89,13 @@ class AgentConnect:
             raise AuthorizeRequestError("ClientCertURI not a valid Service identifier")
         if not (await self._authorizer(token)).service_write(target):
             raise PermissionDeniedError
-        intentions, meta = await self._intentions(target, token)
+        intentions, removed, meta = await self._intentions(target, token)
+        if client.datacenter in removed:
+            return (
+                False,
+                f"The datacenter {client.datacenter} was removed from the federation",
+                meta,
+            )
         if client.namespace != spiffe.DEFAULT_NAMESPACE:  # Consul's CA signs such IDs
             return False, "Only services of the namespace default may connect", meta
         for intention in intentions:
@@ -103,8 +109,10 @@ class AgentConnect:
         allowed = (await self._authorizer("")).intention_default_allow()
         return allowed, "Default behavior configured by ACLs", meta
 
-    async def _intentions(self, target: str, token: str) -> tuple[list[ixn.Intention], CacheMeta]:
-        """The intentions for connections to `target`. The first one that matches decides."""
+    async def _intentions(
+        self, target: str, token: str
+    ) -> tuple[list[ixn.Intention], tuple[str, ...], CacheMeta]:
+        """The intentions for `target`, of which the first match decides, and the removed datacenters."""
         entries = [mr.IntentionMatchEntry(namespace=spiffe.DEFAULT_NAMESPACE, name=target)]
         request = mr.IntentionQueryRequest(
             datacenter=self._identity.datacenter,
@@ -116,4 +124,4 @@ class AgentConnect:
         matches = found.matches or []
         if len(matches) != 1:
             raise ProconsulError("Internal error loading matches")
-        return matches[0] or [], meta
+        return matches[0] or [], found.removed_datacenters or (), meta

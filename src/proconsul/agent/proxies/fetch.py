@@ -88,7 +88,8 @@ async def access(query: ProxyQuery, service: str, default_allows: bool) -> Servi
     response = await query.next(methods.INTENTION_MATCH, request, allow_stale=query.value is None)
     if not response.matches:
         raise ProconsulError("the response has no list of intentions")
-    return access_of(response.matches[0] or (), default_allows=default_allows)
+    allowed = access_of(response.matches[0] or (), default_allows=default_allows)
+    return replace(allowed, removed_datacenters=response.removed_datacenters or ())
 
 
 async def protocol(query: ProxyQuery, service: str) -> str:

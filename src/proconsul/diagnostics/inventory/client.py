@@ -112,7 +112,7 @@ class InventoryClient:
         self.gaps.append(Gap(datacenter, "denied", reason, f"The token needs {rule}."))
 
     async def everywhere(
-        self, collect: Callable[[str], Coroutine[Any, Any, T]]
+        self, collect: Callable[[str], Coroutine[Any, Any, T]], skipped: str = ""
     ) -> dict[str, T | None]:
         """Runs `collect` for all datacenters concurrently. A datacenter that fails gets None and a gap."""
 
@@ -125,7 +125,8 @@ class InventoryClient:
                 return None
 
         async with TaskScope("all datacenters") as scope:
-            tasks = {name: scope.spawn(name, attempt(name)) for name in await self.datacenters()}
+            names = [name for name in await self.datacenters() if name != skipped]
+            tasks = {name: scope.spawn(name, attempt(name)) for name in names}
             found = {name: await task for name, task in tasks.items()}
         self.gaps.sort(key=lambda gap: gap.datacenter)
         return found

@@ -157,6 +157,7 @@ def routes() -> dict[str, Route]:
         ("/v1/operator/federation/invitation/", WRITE, ("DELETE",), invitations.revoke),
         ("/v1/operator/federation/invitations", ROWS, GET, invitations.list_all),
         ("/v1/operator/federation/promote/", WRITE, ("GET", "PUT"), promotion.promote),
+        ("/v1/operator/federation/remove/", ROWS, ROW, _of_inventory("remove", "removal")),
         ("/v1/operator/federation/primary", ROWS, GET, promotion.primary),
         ("/v1/operator/federation/conflicts", ROWS, ("GET", "DELETE"), promotion.conflicts),
         ("/v1/operator/federation/follow-primary", WRITE, PUT, federation.follow_primary),
@@ -211,12 +212,12 @@ def routes() -> dict[str, Route]:
     return {entry[0]: Route(*entry) for entry in table}
 
 
-def _of_inventory(name: str) -> Handler:
-    """Returns a handler of the module `inventory`. Importing that takes long, so a thread does it on
+def _of_inventory(name: str, module_name: str = "inventory") -> Handler:
+    """Returns a handler that needs the inventory. Importing it takes long, so a thread does that on
     demand."""
 
     async def handler(api: HttpApi, req: ApiRequest) -> Response:
-        module = await load("proconsul.interfaces.http.diagnostics.inventory")
+        module = await load(f"proconsul.interfaces.http.diagnostics.{module_name}")
         response: Response = await getattr(module, name)(api, req)
         return response
 

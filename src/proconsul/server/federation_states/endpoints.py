@@ -37,6 +37,8 @@ class FederationStateEndpoints:
             raise RequestError("invalid request: missing federation state datacenter")
         if request.op == f.FEDERATION_UPSERT:
             refuse(long_name(Datacenter=state.datacenter))
+            if state.datacenter in self._context.roles.current.removed:
+                raise RequestError(f"{state.datacenter} was removed from the federation")
             if is_nil(state.raw_updated_at) or state.raw_updated_at == f.ZERO_TIME:
                 state = replace(state, raw_updated_at=f.raw_time(self._context.unix_ns()))
                 request = replace(request, state=state)

@@ -17,6 +17,7 @@ from proconsul.domain.bounds import long_name
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.intention_entries import source_id
 from proconsul.domain.messages import MessageType
+from proconsul.domain.roles import ROLES
 from proconsul.domain.session import id_problem
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
@@ -189,7 +190,15 @@ class Intentions:
                 matches.append(found.matching(match.type, entry) or None)
                 count += len(matches[-1] or ())
                 yield
-            return QueryResult(index, {"matches": matches}, watch)
+            fields: dict[str, object] = {"matches": matches}
+            metadata = self._context.store.metadata
+            stored = metadata.get(ROLES)
+            if (roles := stored.value) and roles.removals:
+                index = max(index, metadata.row(ROLES.key()).modify_index)
+                fields["removed_datacenters"] = tuple(
+                    sorted(roles.removed - {self._context.datacenter})
+                )
+            return QueryResult(index, fields, watch.merged(stored.watch))
 
         return await self._scanner.scan("Match", request, call, query, ixn.IndexedIntentionMatches)
 

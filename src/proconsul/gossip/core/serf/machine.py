@@ -159,6 +159,15 @@ class Serf:
         if self.roster.others_alive():
             node.intent_broadcasts.queue(wire.encode_leave(message))
 
+    def exclude(self, suffixes: tuple[str, ...], now: float) -> None:
+        """Forgets and ignores the members whose names end with a suffix.
+
+        Unlike `force_leave`, this tells no other node, and a running member cannot refute it.
+        """
+        self.node.now = now
+        self.memberlist.exclude(suffixes, now)
+        self.roster.forget(suffixes)
+
     def set_tags(self, tags: Mapping[str, str], now: float) -> None:
         """Replaces this node's tags. Raises `SerfError` if they do not fit into 512 bytes."""
         self.node.now = now

@@ -239,6 +239,12 @@ class Roster:
 
     # --- forgetting ---------------------------------------------------------------------------
 
+    def forget(self, suffixes: tuple[str, ...]) -> None:
+        """Forgets the other members whose names end with a suffix."""
+        for name, state in list(self._states.items()):
+            if name.endswith(suffixes) and name != self._config.node_name:
+                self._erase(name, state, "excluded")
+
     def next_prune(self) -> float | None:
         """Returns when `handle_prunes` must be called; None if there is nothing to prune."""
         # They are added in the order of their times.

@@ -1,0 +1,117 @@
+"""Finds the settings in all other datacenters that name a datacenter, for `federation remove`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from proconsul.diagnostics.inventory.client import InventoryClient
+from proconsul.domain.acl import requests as r
+from proconsul.domain.acl.types import ACLRole, ACLTokenListStub
+from proconsul.domain.base import GoStruct
+from proconsul.domain.catalog import CONNECT_PROXY, CheckServiceNode
+from proconsul.domain.config_entries.kinds import (
+    SERVICE_RESOLVER,
+    ConfigEntry,
+    ServiceResolverConfigEntry,
+)
+from proconsul.domain.mesh_requests import ConfigEntryQuery
+from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
+from proconsul.rpc import methods
+
+
+class Reference(GoStruct, frozen=True, order=True):
+    """One setting. `datacenter` is where it is stored, and empty if all datacenters share it."""
+
+    kind: str
+    name: str
+    field: str
+    datacenter: str = ""
+
+
+async def references_to(client: InventoryClient, target: str) -> list[Reference]:
+    """Returns the sorted references. What could not be searched is added to `client.gaps`."""
+
+    async def collect(datacenter: str) -> list[Reference]:
+        await client.check_read_permissions(datacenter, "service", "node", "query")
+        return await _in_routes(client, datacenter, target) + await _in_acls(
+            client, datacenter, target
+        )
+
+    found = await client.everywhere(collect, skipped=target)
+    return sorted({row for rows in found.values() for row in rows or ()})
+
+
+async def _in_routes(client: InventoryClient, datacenter: str, target: str) -> list[Reference]:
+    found: list[Reference] = []
+    entries = ConfigEntryQuery(datacenter=datacenter, kind=SERVICE_RESOLVER)
+    if resolvers := await client.optional("resolvers", methods.CONFIG_ENTRY_LIST, entries):
+        found += _in_resolvers(resolvers.entries, target)
+    dump = ServiceDumpRequest(
+        datacenter=datacenter, service_kind=CONNECT_PROXY, use_service_kind=True
+    )
+    if proxies := await client.optional("upstreams", methods.INTERNAL_SERVICE_DUMP, dump):
+        found += _in_upstreams(proxies.nodes or (), datacenter, target)
+    request = DCSpecificRequest(datacenter=datacenter)
+    if queries := await client.optional("prepared queries", methods.PREPARED_QUERY_LIST, request):
+        found += (
+            Reference("prepared-query", query.name or query.id, "Failover", datacenter)
+            for query in queries.queries or ()
+            if target in (query.service.failover.datacenters or ())
+        )
+    return found
+
+
+def _in_resolvers(entries: Iterable[ConfigEntry], target: str) -> Iterator[Reference]:
+    for entry in entries:
+        if isinstance(entry, ServiceResolverConfigEntry):
+            if entry.redirect and entry.redirect.datacenter == target:
+                yield Reference(SERVICE_RESOLVER, entry.name, "Redirect")
+            if any(target in (rule.datacenters or ()) for rule in (entry.failover or {}).values()):
+                yield Reference(SERVICE_RESOLVER, entry.name, "Failover")
+
+
+def _in_upstreams(
+    proxies: Iterable[CheckServiceNode], datacenter: str, target: str
+) -> Iterator[Reference]:
+    for row in proxies:
+        for upstream in row.service.proxy.upstreams or ():
+            if upstream.datacenter == target:
+                name, field = (
+                    f"{row.node.node}/{row.service.id}",
+                    f"Upstream {upstream.destination_name}",
+                )
+                yield Reference("proxy", name, field, datacenter)
+
+
+async def _in_acls(client: InventoryClient, datacenter: str, target: str) -> list[Reference]:
+    found: list[Reference] = []
+    all_policies = r.ACLPolicyListRequest(datacenter=datacenter)
+    if policies := await client.optional("policies", methods.ACL_POLICY_LIST, all_policies):
+        found += (
+            Reference("policy", policy.name, "Datacenters")
+            for policy in policies.policies or ()
+            if target in (policy.datacenters or ())
+        )
+    all_roles = r.ACLRoleListRequest(datacenter=datacenter)
+    if roles := await client.optional("roles", methods.ACL_ROLE_LIST, all_roles):
+        for role in roles.roles or ():
+            found += (Reference("role", role.name, field) for field in _identities(role, target))
+    all_tokens = r.ACLTokenListRequest(
+        datacenter=datacenter, include_local=True, include_global=True
+    )
+    if tokens := await client.optional("tokens", methods.ACL_TOKEN_LIST, all_tokens):
+        for token in tokens.tokens or ():
+            name, where = token.accessor_id, datacenter if token.local else ""
+            found += (
+                Reference("token", name, field, where) for field in _identities(token, target)
+            )
+    return found
+
+
+def _identities(row: ACLRole | ACLTokenListStub, target: str) -> Iterator[str]:
+    for service in row.service_identities or ():
+        if target in (service.datacenters or ()):
+            yield f"ServiceIdentity {service.service_name}"
+    for node in row.node_identities or ():
+        if node.datacenter == target:
+            yield f"NodeIdentity {node.node_name}"

@@ -1,0 +1,35 @@
+"""The endpoint of `federation remove`, which Consul does not have."""
+
+from __future__ import annotations
+
+from msgspec import to_builtins
+
+from proconsul.diagnostics.inventory.client import InventoryClient
+from proconsul.diagnostics.inventory.references import references_to
+from proconsul.domain.removal import RemovalRequest
+from proconsul.interfaces.http.api import HttpApi
+from proconsul.interfaces.http.errors import HttpError, bad_request
+from proconsul.interfaces.http.query import ApiRequest
+from proconsul.net.http import Response
+from proconsul.rpc import methods
+
+
+async def remove(api: HttpApi, req: ApiRequest) -> Response:
+    """/v1/operator/federation/remove/:dc: GET is a dry run, PUT removes, and DELETE undoes the removal."""
+    if req.has("dry-run"):
+        raise bad_request("For a dry run, use GET without parameters")
+    target, verb = req.required_rest("Missing datacenter name").lower(), req.request.method
+    request = RemovalRequest(
+        token=api.token(req),
+        target=target,
+        dry_run=verb not in {"PUT", "DELETE"},
+        undo=verb == "DELETE",
+    )
+    removal = await api.agent.rpc(methods.FEDERATION_REMOVE, request)
+    if removal.refusal:
+        raise HttpError(409, removal.refusal)
+    client, deleted = InventoryClient(api.agent.rpc, request.token), set(removal.tokens)
+    found = [] if request.undo else await references_to(client, target)
+    references = [row for row in found if row.name not in deleted]
+    search = {"References": references, "Gaps": client.gaps}
+    return api.json(req, to_builtins(removal) | to_builtins(search))

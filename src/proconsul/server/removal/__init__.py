@@ -1,0 +1,1 @@
+"""Removes a datacenter from the federation, and keeps it out."""
