@@ -1,4 +1,4 @@
-"""A forced promotion through gateways, with ACLs, and the return of the former primary with unedited files."""
+"""A forced promotion through gateways, with ACLs, and the return of the former primary."""
 
 from __future__ import annotations
 

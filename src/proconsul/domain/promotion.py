@@ -7,6 +7,9 @@ from proconsul.domain.options import QueryOptions
 from proconsul.domain.roles import Promotion, Roles
 from proconsul.domain.system_metadata import Record
 
+MANUAL_PROCEDURE = (
+    "edit primary_datacenter and restart the agents (docs/operating.md#change-the-primary-by-hand)"
+)
 HANDOVER_S = 30.0
 """A planned promotion is given up after this time, and the primary accepts writes again."""
 
@@ -51,6 +54,10 @@ class ServerFacts(GoStruct, frozen=True):
     replicated: tuple[tuple[str, int], ...] = ()
     """On a secondary's leader: the primary's index up to which each kind was copied, where it is known."""
     replication_problem: str = ""
+    can_store: bool = True
+    """False if its Raft has a server that may run Consul."""
+    can_sign: bool = False
+    """True if its datacenter has a key of the agents' CA."""
 
 
 class PromotionPlan(GoStruct, frozen=True):

@@ -168,7 +168,8 @@ class ServerContext:
             if self.has_consul_servers():
                 raise DomainError(
                     f"{self.datacenter} has a server of Consul, which cannot store the record "
-                    f"{record.name}: replace it with proconsul, or remove it from Raft"
+                    f"{record.name}: replace it with proconsul, or remove it from Raft. "
+                    "A server that gossip does not know counts as Consul"
                 )
             if await self.apply(MessageType.RECORD, replace(row, value=value), may_ignore=True):
                 return result

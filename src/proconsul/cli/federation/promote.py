@@ -27,7 +27,7 @@ def _promote(parsed: Parsed) -> int:
     hint = "" if force else " (if the primary is lost, use -force)"
     with error_prefix(f"Error planning the promotion of {target}{hint}"):
         plan = client.get(path, query)
-    if not plan["Epoch"]:
+    if not plan["Epoch"] and not plan["Refusals"]:
         out(f"{target} is the primary already.")
         return 0
     out(f"{'Forced' if force else 'Planned'} promotion: {plan['Primary']} -> {plan['Target']}")

@@ -7,13 +7,14 @@ from typing import Any
 from msgspec import Raw, to_builtins
 
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.domain.promotion import Conflict, PromoteRequest
+from proconsul.domain.promotion import MANUAL_PROCEDURE, Conflict, PromoteRequest, PromotionPlan
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
 from proconsul.net.http import Response
 from proconsul.rpc import methods
+from proconsul.util.errors import RemoteError
 
 
 async def promote(api: HttpApi, req: ApiRequest) -> Response:
@@ -24,7 +25,13 @@ async def promote(api: HttpApi, req: ApiRequest) -> Response:
         raise bad_request("The only parameter is force=true or force=false. For a dry run, use GET")
     dry_run = req.request.method != "PUT"
     request = PromoteRequest(target=target, force=force, dry_run=dry_run, token=api.token(req))
-    plan = await api.agent.rpc(methods.FEDERATION_PROMOTE, request)
+    try:
+        plan = await api.agent.rpc(methods.FEDERATION_PROMOTE, request)
+    except RemoteError as error:
+        if "rpc: can't find" not in str(error):
+            raise
+        refusal = f"a server runs HashiCorp Consul or an older proconsul: {MANUAL_PROCEDURE}"
+        plan = PromotionPlan(api.config.primary_datacenter(), target, refusals=(refusal,))
     if plan.refusals and not dry_run:
         raise HttpError(409, "\n".join(plan.refusals))
     return api.json(req, to_builtins(plan))

@@ -18,7 +18,7 @@ from proconsul.server.acl.filtering import require
 from proconsul.server.context import ServerContext
 from proconsul.server.promotion import conflicts, handover
 from proconsul.server.promotion.exchange import RoleExchange
-from proconsul.server.promotion.plan import MANUAL_PROCEDURE, Planner
+from proconsul.server.promotion.plan import Planner
 from proconsul.server.reads import RequestError
 from proconsul.server.subsystem import Subsystem
 
@@ -76,6 +76,8 @@ class Promotions:
 
     async def catch_up(self, request: p.PromoteRequest, call: Call) -> int:
         self._require_management(call)
+        if (acl := self._context.config.acl).enabled and not acl.token_replication:
+            raise RequestError("its leader does not copy tokens: set acl.enable_token_replication")
         await self._catch_up()
         if (primary := self._identity.primary_datacenter) != request.primary:
             raise RequestError(f"it copies from {primary}: correct its primary_datacenter")
@@ -104,7 +106,7 @@ class Promotions:
         if not acl.token_replication and not self._identity.is_primary:
             reason += (
                 ", which has no copy of the tokens (acl.enable_token_replication). If the primary is lost, "
-                f"promote another datacenter, or {MANUAL_PROCEDURE}"
+                f"promote another datacenter, or {p.MANUAL_PROCEDURE}"
             )
         raise PermissionDeniedError(reason)
 

@@ -12,7 +12,8 @@ from msgspec.structs import replace
 from proconsul.cluster.role_hints import FETCH_S
 from proconsul.cluster.server_members import servers_of
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
-from proconsul.domain.promotion import PromoteRequest, PromotionPlan, ServerFacts
+from proconsul.domain.agent_ca import AGENT_CA
+from proconsul.domain.promotion import MANUAL_PROCEDURE, PromoteRequest, PromotionPlan, ServerFacts
 from proconsul.federation.replicator import TOKEN_RULES, Replicator, remedy_for
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.rpc import methods
@@ -30,9 +31,6 @@ from proconsul.server.routes import ServerRoutes
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError, RemoteError
 
-MANUAL_PROCEDURE = (
-    "edit primary_datacenter and restart the agents (docs/operating.md#change-the-primary-by-hand)"
-)
 NAMES_MAX = 8
 
 
@@ -57,6 +55,7 @@ class Planner:
         config = self._context.config
         will_copy = config.acl.enabled and request.target != self._identity.datacenter
         statuses = (loop.status for loop in self._replicators.values() if loop.status.running)
+        agent_ca = self._context.store.metadata.get(AGENT_CA).value
         return ServerFacts(
             self._identity.primary_datacenter,
             config.acl.enabled,
@@ -66,6 +65,8 @@ class Planner:
             tuple(consul_agents(self._gossip.lan.members())[:NAMES_MAX]),
             self.replicated(),
             next((status.last_error for status in statuses if status.last_error), ""),
+            can_store=not self._context.has_consul_servers(),
+            can_sign=bool(agent_ca and agent_ca.signers),
         )
 
     def replicated(self) -> tuple[tuple[str, int], ...]:
@@ -95,6 +96,7 @@ class Planner:
         if primary == request.target and (latest.primary == primary or not request.force):
             return PromotionPlan(primary, primary)
         findings = dict(self._findings(request, members, responses))
+        findings.update(self._availability(request, members, responses))
         return PromotionPlan(
             primary,
             request.target,
@@ -126,7 +128,7 @@ class Planner:
         members: list[Member],
         responses: Mapping[Destination, ServerFacts | str | None],
     ) -> Iterator[tuple[str, bool]]:
-        """Yields each finding, and whether it is a reason to refuse."""
+        """Yields each finding about the software and settings, and whether it is a reason to refuse."""
         target, primary = request.target, self._identity.primary_datacenter
         consul = consul_agents(members)
         for server, facts in responses.items():
@@ -149,10 +151,25 @@ class Planner:
                 f"HashiCorp Consul cannot follow a promotion, and runs on {names}: {MANUAL_PROCEDURE}",
                 True,
             )
+
+    def _availability(
+        self,
+        request: PromoteRequest,
+        members: list[Member],
+        responses: Mapping[Destination, ServerFacts | str | None],
+    ) -> Iterator[tuple[str, bool]]:
+        """Yields the findings about servers and datacenters that are absent or not ready."""
+        target, primary = request.target, self._identity.primary_datacenter
         responding = {server.datacenter for server, facts in responses.items() if facts is not None}
+        inspected = {
+            (to.datacenter, to.node) for to, facts in responses.items() if facts is not None
+        }
+        for _, meta in servers_of(members):
+            if meta.datacenter in responding and (meta.datacenter, meta.node) not in inspected:
+                yield f"{meta.name} does not respond, so its settings were not checked", False
         known = {primary, *(member.tags.get("dc", "") for member in members)}
         known |= {state.datacenter for state in self._context.store.federation.all().value}
-        for name in sorted(known - responding - {target}):
+        for name in sorted(known - responding - {target} - self._context.roles.current.removed):
             yield f"{name} does not respond. It will follow {target} when it is back", False
         if target not in responding:
             names = ", ".join(sorted(responding))
@@ -198,6 +215,10 @@ class Planner:
             and primary != target
         ):
             yield "would lose tokens: set acl.enable_token_replication = true there, and restart it"
+        if not facts.can_store and not facts.consul_agents:
+            yield "has a Raft peer that gossip does not know: start it, or use `operator raft remove-peer`"
+        if config.agent_ca and server.datacenter == target and not facts.can_sign:
+            yield "has no key of the agents' CA: check `proconsul tls ca status`, or promote another one"
         if facts.token_problem:
             yield (
                 f"could not copy from {target} ({facts.token_problem}): set acl.tokens.replication there to "

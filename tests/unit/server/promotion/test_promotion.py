@@ -36,7 +36,8 @@ def on_a_loop(test: Callable[..., Any]) -> Callable[..., None]:
 @on_a_loop
 async def test_planned_promotions_lose_and_fail_no_write(tmp_path: Path) -> None:
     async with federation(tmp_path, 3) as fed:
-        acknowledged, done = set[str](), asyncio.Event()
+        local = await fed.rpc("dc1", methods.ACL_TOKEN_SET, acl_token=t.ACLToken(local=True))
+        acknowledged, done = {local.secret_id}, asyncio.Event()
 
         async def write(name: str) -> None:
             while not done.is_set():
