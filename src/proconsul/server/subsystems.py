@@ -42,7 +42,7 @@ def subsystems(server: Server) -> list[Subsystem]:
         operator(context, server.raft, server.views, network),
         certificate_authority(context, server.tls),
         agent_ca(context, server.raft, network, server.tls),
-        enrolment(context, server.raft, server.lan, network.router, server.tls),
+        enrolment(context, server.lan, network.router, server.tls),
         config_entries(context),
         intentions(context),
         catalog(context, wan, datacenters),

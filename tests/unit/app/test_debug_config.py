@@ -45,6 +45,12 @@ def test_a_rate_may_be_a_whole_number() -> None:
     assert config["Cache"] == {"EntryFetchMaxBurst": 2, "EntryFetchRate": 3}
 
 
+def test_the_initial_tokens_are_not_shown() -> None:
+    secret = "aaaaaaaa-0000-4000-8000-000000000001"
+    acl = f'acl {{ enabled = true initial_tokens {{ dns = "{secret}" }} }}'
+    assert secret not in json.dumps(shown("-data-dir", "/nonexistent/d", "-server", "-hcl", acl))
+
+
 def test_no_secret_is_shown() -> None:
     config = shown("-data-dir", "/nonexistent/d", "-server", "-hcl", SECRETS)
     assert "XXXXX" not in json.dumps(config)

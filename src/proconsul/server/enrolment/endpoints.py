@@ -14,7 +14,7 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.filtering import require
-from proconsul.server.context import APPLY_S, ServerContext
+from proconsul.server.context import ServerContext
 from proconsul.server.enrolment import invitations, provisioning, tokens
 from proconsul.server.enrolment.sites import Sites
 from proconsul.server.subsystem import Subsystem
@@ -24,16 +24,13 @@ if TYPE_CHECKING:
     from proconsul.cluster.router import Router
     from proconsul.gossip.pool import GossipPool
     from proconsul.net.tls_config import TlsContexts
-    from proconsul.raft.node import RaftNode
 
 log = logging.getLogger("proconsul.enrolment")
 
 
 class _Endpoints:
-    def __init__(
-        self, context: ServerContext, raft: RaftNode, sites: Sites, tls: TlsContexts | None
-    ) -> None:
-        self._context, self._raft, self._sites, self._tls = context, raft, sites, tls
+    def __init__(self, context: ServerContext, sites: Sites, tls: TlsContexts | None) -> None:
+        self._context, self._sites, self._tls = context, sites, tls
         self._lock = asyncio.Lock()
         """Serialises enrolments, since machines with different invitations may compete for a name."""
         self._refusals = Throttle()
@@ -74,7 +71,7 @@ class _Endpoints:
             site = await self._sites.look_up(invitation.datacenter, request.applicant.node)
             async with self._lock:
                 # The writes of an abandoned enrolment may still be in flight.
-                await self._raft.barrier(asyncio.get_running_loop().time() + APPLY_S)
+                await self._context.barrier()
                 return await self._enrol(request, site)
         except EnrolmentRefusedError as error:
             if self._refusals.take(asyncio.get_running_loop().time()) is not None:
@@ -123,10 +120,10 @@ class _Endpoints:
 
 
 def enrolment(
-    context: ServerContext, raft: RaftNode, lan: GossipPool, router: Router, tls: TlsContexts | None
+    context: ServerContext, lan: GossipPool, router: Router, tls: TlsContexts | None
 ) -> Subsystem:
     """Returns the subsystem."""
-    handlers = _Endpoints(context, raft, Sites(context, lan, router), tls)
+    handlers = _Endpoints(context, Sites(context, lan, router), tls)
     return Subsystem(
         [
             Endpoint(methods.ENROLMENT_ROOTS, Cost.POINT, handlers.roots, needs_token=False),

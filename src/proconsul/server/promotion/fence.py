@@ -15,7 +15,7 @@ from proconsul.rpc.table import Call, Endpoint, Routing
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
 
-SHARED_WRITES = ("ACL.", "ConfigEntry.", "Intention.", "ConnectCA.ConfigurationSet")
+SHARED_WRITES = ("ACL.", "ConfigEntry.", "Intention.", "Invitation.", "ConnectCA.ConfigurationSet")
 """Federation states are not among them, because each datacenter publishes its own again."""
 
 
