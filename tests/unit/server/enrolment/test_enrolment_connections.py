@@ -16,7 +16,7 @@ from proconsul.cluster.enrolment import enrol
 from proconsul.domain.agent_ca import AgentName
 from proconsul.domain.base import encode
 from proconsul.domain.errors import DomainError
-from proconsul.domain.invitations import InvitationLine, InviteRequest, RedeemRequest
+from proconsul.domain.invitations import InvitationLine, InviteRequest
 from proconsul.net.buffer import StreamError
 from proconsul.net.stream import PeerInfo
 from proconsul.net.tcp import TcpStream, connect
@@ -29,7 +29,9 @@ from proconsul.rpc import enrolment
 from proconsul.rpc.connection import RpcClientStream
 from proconsul.rpc.dialer import Purpose
 from proconsul.rpc.errors import TransportError
+from proconsul.runtime.scope import TaskScope
 from proconsul.testing.ports import free_port
+from proconsul.testing.waiting import until
 from proconsul.util import defaults
 from proconsul.util.address import Address
 from proconsul.util.errors import ProconsulError, RemoteError
@@ -118,7 +120,9 @@ async def test_a_hello_may_arrive_in_parts_and_a_silent_peer_is_dropped(
 
 
 @with_primary
-async def test_an_impostor_never_sees_the_secret(cluster: Cluster) -> None:
+async def test_an_impostor_never_sees_the_secret(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     line, key = await cluster.invite("dc1", "client", uses=2), new_key()
     client = await enrol(line, applicant("server", key=key))
     other_ca = tls_files.create_first(cluster.directory / "x", AgentName("dc1", "s1", True))
@@ -139,7 +143,8 @@ async def test_an_impostor_never_sees_the_secret(cluster: Cluster) -> None:
 
     impostor = TcpServer(serve, name="impostor")
     await impostor.start("127.0.0.1", 0)
-    contact = joiner._Contact(impostor.address, "server.dc1.consul")
+    misled = replace(line, servers=(impostor.address,))
+    monkeypatch.setattr(joiner, "RETRY_S", 0.01)
     for case in (
         (forged, other_ca.certificate),
         (forged, ""),
@@ -147,8 +152,11 @@ async def test_an_impostor_never_sees_the_secret(cluster: Cluster) -> None:
         (client.certificate + key, client.roots[0]),
     ):
         pem, bundle = case
-        with pytest.raises(TlsError):
-            await joiner._redeem(contact, line.pins, RedeemRequest(line.secret, applicant("web")))
+        called.clear()
+        async with TaskScope("join") as scope:
+            _ = scope.spawn("enrol", enrol(misled, applicant("web")))
+            await until(lambda: len(called) >= 3)  # at least one whole attempt
+        assert set(called) == {"Enrolment.Roots"}
     await enrol(line, applicant("web"), via=[impostor.address])
     await impostor.aclose()
     assert set(called) == {"Enrolment.Roots"}
