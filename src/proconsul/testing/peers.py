@@ -20,6 +20,7 @@ from proconsul.util.errors import ProconsulError
 _AXE = Path(".peers/console-tools/node_modules/axe-core/axe.min.js")
 _CONSUL = Path(".peers/root/usr/bin/consul")
 _PROMETHEUS = Path(".peers/root/usr/bin/prometheus")
+_CONDA = Path(".peers/conda")
 _PROGRAMS = Path(".peers/programs")
 
 
@@ -49,6 +50,36 @@ def prometheus() -> str:
         if os.access(path, os.X_OK):
             return str(path)
     return missing("no prometheus in .peers: run scripts/get-programs")
+
+
+def nomad() -> str:
+    """Returns the path of Nomad."""
+    return str(_from_conda("bin/nomad"))
+
+
+def vault() -> str:
+    """Returns the path of Vault."""
+    return str(_from_conda("bin/vault"))
+
+
+def terraform() -> str:
+    """Returns the path of Terraform."""
+    return str(_from_conda("bin/terraform"))
+
+
+def terraform_plugins() -> Path:
+    """Returns the directory for `terraform init -plugin-dir`, which has the provider for Consul."""
+    return _from_conda("plugins")
+
+
+def etcd() -> str:
+    """Returns the path of etcd, which only `make soak` installs."""
+    return str(_from_conda("bin/etcd"))
+
+
+def kube_apiserver() -> str:
+    """Returns the path of Kubernetes' API server, which only `make soak` installs."""
+    return str(_from_conda("bin/kube-apiserver"))
 
 
 def node() -> str:
@@ -111,6 +142,16 @@ def namespaces() -> None:
         if os.environ.get("CI"):
             pytest.fail(f"no network namespaces: {reason}")
         pytest.skip(f"no network namespaces: {reason}")
+
+
+def _from_conda(name: str) -> Path:
+    """Returns a file of scripts/get-conda-programs. Without micromamba, it is never required."""
+    for path in _fetch(_CONDA / name):
+        if path.exists():
+            return path
+    if not shutil.which("micromamba"):
+        pytest.skip(f"no {_CONDA / name}, and no micromamba to install it from conda-forge")
+    return missing(f"no {_CONDA / name}: run scripts/get-conda-programs --soak")
 
 
 def _fetch(path: Path) -> list[Path]:
