@@ -13,12 +13,12 @@ from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from e2e_support import settles
+from e2e_support import command, settles
 
 from proconsul.pki.certificates import authorities_of, facts_of
 from proconsul.testing.datacenters.mesh import Instance, Mesh, upstream
 from proconsul.testing.datacenters.waiting import until
-from proconsul.testing.worlds import Host, World
+from proconsul.testing.worlds import Host, NetnsNetwork, World
 
 CALL_INTERVAL_S = 0.1
 Route = tuple[Instance, str]
@@ -116,6 +116,14 @@ class CallingMesh(Mesh):
             caller.result()
 
 
+def promote(world: World, datacenter: str, *flags: str) -> None:
+    """Runs the command on a client agent of the datacenter."""
+    assert world.spec.acl is not None
+    words = ("federation", "promote", f"-token={world.spec.acl.master}", *flags, datacenter)
+    status, output = command(world, world.gateways(datacenter)[0], *words)
+    assert status == 0, output
+
+
 def hosts_of(world: World, datacenter: str) -> list[Host]:
     return [host for host in world.hosts if host.datacenter.name == datacenter]
 
@@ -131,6 +139,9 @@ def restart_with(world: World, host: Host, **settings: object) -> None:
 def edit_primary(world: World, datacenter: str, primary: str) -> None:
     """Carries out the manual procedure in one datacenter: first its servers, then its clients."""
     gateways = [f"{host.wan}:8443" for host in world.gateways(primary) if datacenter != primary]
+    assert isinstance(world.network, NetnsNetwork)
+    if datacenter != primary:
+        world.network.let_servers_reach(datacenter, world.gateways(primary))
     for host in hosts_of(world, datacenter):
         of_server = {"primary_gateways": gateways} if host.is_server else {}
         restart_with(world, host, primary_datacenter=primary, **of_server)

@@ -9,15 +9,26 @@ import pytest
 from e2e_support import measured, settles
 from role_changes import CallingMesh, edit_primary, hosts_of, restart_with
 
+from proconsul.pki.certificates import authorities_of
+from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.mesh import upstream
 from proconsul.testing.datacenters.pki import make_tokens
-from proconsul.testing.worlds import AclSpec, World, Worlds, world_spec
+from proconsul.testing.worlds import (
+    AclSpec,
+    DatacenterSpec,
+    Software,
+    World,
+    Worlds,
+    WorldSpec,
+    world_spec,
+)
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400)]
 
 
 def test_survivors_keep_calling_and_the_former_primary_returns(worlds: Worlds) -> None:
-    with worlds(world_spec(3, acl=AclSpec())) as world:
+    datacenters = DatacenterSpec("dc1"), DatacenterSpec("dc2", 3), DatacenterSpec("dc3")
+    with worlds(WorldSpec(datacenters, acl=AclSpec())) as world:
         mesh = CallingMesh(world)
         mesh.start("dc1", "dc2", "dc3")
         old_root = mesh.active_root("dc1")
@@ -41,6 +52,26 @@ def test_survivors_keep_calling_and_the_former_primary_returns(worlds: Worlds) -
             mesh.all_reach("dc1", "dc2", "dc3")
             mesh.leaves_follow("dc2", "dc1", "dc2", "dc3")
             mesh.all_reach("dc1", "dc2", "dc3")
+        assert mesh.active_root("dc2") != old_root
+
+
+def test_a_secondary_that_runs_consul_follows_the_edited_primary(worlds: Worlds) -> None:
+    consul = DatacenterSpec("dc3", software=Software.CONSUL)
+    with worlds(WorldSpec((DatacenterSpec("dc1"), DatacenterSpec("dc2"), consul))) as world:
+        mesh = CallingMesh(world)
+
+        def leaves_are_under_the_root_of_dc2() -> None:
+            for name in ("dc2", "dc3"):
+                leaf = world.api(world.gateways(name)[0]).get("/v1/agent/connect/ca/leaf/web")
+                assert mesh.active_root("dc2") in authorities_of(leaf["CertPEM"]), name
+
+        proof.whole(world)
+        settles(leaves_are_under_the_root_of_dc2)
+        old_root = mesh.active_root("dc2")
+        world.kill_host(world.host("dc1-s1"))
+        for name in ("dc2", "dc3", "dc1"):
+            edit_primary(world, name, primary="dc2")
+        settles(leaves_are_under_the_root_of_dc2)
         assert mesh.active_root("dc2") != old_root
 
 

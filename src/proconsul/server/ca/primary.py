@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -34,7 +35,7 @@ async def ensure_root(authority: CertificateAuthority) -> None:
             await _take_over(authority, provider, active)
         else:
             await provider.make_root()  # the settings may contain it
-        if authority.active_root().root_cert.strip() != provider.root_pem.strip():
+        if authority.active_root().root_cert.strip() != authority.provider().root_pem.strip():
             raise CaError(
                 f'stored CA root "{active.id}" is not the active root: the key of the '
                 "active root is not in the state, restore a snapshot that has it"
@@ -49,8 +50,30 @@ async def _take_over(
     authority: CertificateAuthority, provider: CaProvider, active: ca.CARoot
 ) -> None:
     """Publishes a root of our own in the same trust domain. The intermediate goes on signing."""
+    from proconsul.pki.certificates import CertificateError
+
     if provider.state and not provider.state.root_in(authority.context.store.connect.roots().value):
         await provider.forget()  # a root that was pruned must not be trusted again
+    if provider.config.root_cert.strip() == active.root_cert.strip():
+        with suppress(CertificateError):  # the settings of a secondary may lack the root's key
+            await provider.make_root()
+    config = authority.config
+    if (
+        config
+        and not provider.root_pem
+        and (provider.config.private_key or provider.config.root_cert)
+    ):
+        # The federation may have rotated away from this key because it had leaked.
+        log.warning(
+            "removing PrivateKey and RootCert from the CA's settings: they are not those of the active root"
+        )
+        kept = {
+            key: value
+            for key, value in (config.config or {}).items()
+            if key.lower() not in ("privatekey", "rootcert")
+        }
+        await authority.set_config(replace(config, config=kept))
+        provider = authority.provider()
     await provider.make_root()
     root = await root_row(provider.root_pem, provider.trust.cluster_id)
     if root.id != active.id:

@@ -210,6 +210,11 @@ class NetnsNetwork:
         chain = {"in": ["INPUT", "-i", "eth0"], "out": ["OUTPUT", "-o", "eth0"]}[direction]
         netns.run(self.command(host, ["iptables", "-I" if on else "-D", *chain, "-j", "DROP"]))
 
+    def let_servers_reach(self, datacenter: str, gateways: Sequence[Host]) -> None:
+        """Opens the datacenter's firewall for the gateways of a new primary."""
+        for gateway in gateways:
+            self._insert(self._routers[datacenter], netns_rules.primary_gateway_rules(gateway))
+
     def cut_wan(self, *, on: bool) -> None:
         """Drops all packets between datacenters silently."""
         argv = ["iptables", "-I" if on else "-D", "FORWARD", "-j", "DROP"]

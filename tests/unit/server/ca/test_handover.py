@@ -173,6 +173,23 @@ def test_an_intermediate_that_was_mistaken_for_the_root_is_repaired() -> None:
     run(test())
 
 
+@pytest.mark.parametrize("was_rotated", [False, True])
+def test_a_configured_root_is_kept_only_while_it_is_the_active_one(was_rotated: bool) -> None:
+    async def test() -> None:
+        members = dc1, dc2, dc3 = await federation()
+        state = dc1.ca.provider().state
+        assert state is not None
+        await dc2.rotate(PrivateKey=state.private_key, RootCert=state.root_cert)
+        if was_rotated:
+            await dc1.rotate()
+        for secondary in (dc2, dc3):
+            await secondary.follow(dc1)
+        await promote(dc2, members)
+        assert (dc2.ca.active_root().root_cert != state.root_cert) == was_rotated
+
+    run(test())
+
+
 def test_mesh_why_judges_the_key_that_signs_and_not_the_active_root() -> None:
     async def verdict(ours: Member, theirs: Member) -> str:
         call = MeshCall("web", "api", ours.datacenter)
