@@ -37,7 +37,8 @@ def mesh(worlds: Worlds) -> Iterator[CallingMesh]:
         agent_config={"performance": {}},
         managed_ca=True,
     )
-    with worlds(spec, ready_s=120) as world:
+    with worlds(spec) as world:
+        proof.ready(world, 120)
         mesh = CallingMesh(world)
         mesh.start(*ALL)
         yield mesh

@@ -20,6 +20,7 @@ from proconsul.domain.acl.requests import ACLTokenResponse
 from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.messages import ConfigEntryResponse
+from proconsul.domain.connect import CARoot, IndexedCARoots
 from proconsul.domain.discovery_chain.types import DiscoveryChainResponse
 from proconsul.domain.errors import AclNotFoundError, NoLeaderError
 from proconsul.domain.gateways import IndexedGatewayServices, services_behind
@@ -273,5 +274,26 @@ def test_calls_go_through_gateways_to_a_service_that_its_datacenter_hides_from_t
         )
         resources = (await served(agent, sidecar(TO_DB)))[-1]
         assert healthy(resources, *resources.of_type(ENDPOINT)) == ["10.0.0.9"]
+
+    run(test)
+
+
+def test_a_new_trust_domain_changes_no_listener_and_both_identities_are_accepted() -> None:
+    async def test(agent: Agent) -> None:
+        seen = await served(agent, sidecar(TO_DB))
+        before, domain = seen[-1], "11111111-2222-3333-4444-555555555555.consul"
+        chain, name = chain_of("db"), f"db.default.dc1.internal.{domain}"
+        targets = {
+            key: replace(old, name=name, sni=name) for key, old in (chain.targets or {}).items()
+        }
+        roots = IndexedCARoots(trust_domain=domain, roots=[CARoot(external_trust_domain="t")])
+        agent.servers.set(methods.CONNECT_CA_ROOTS, roots)
+        agent.servers.set(
+            "DiscoveryChain.Get db", DiscoveryChainResponse(chain=replace(chain, targets=targets))
+        )
+        await asyncio.sleep(10)
+        assert seen[-1].of_type(LISTENER) == before.of_type(LISTENER)
+        for text in (name, "spiffe://t.consul/", f"spiffe://{domain}/"):
+            assert text.encode() in seen[-1].of_type(CLUSTER)[DB_CLUSTER].body
 
     run(test)

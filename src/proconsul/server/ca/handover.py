@@ -90,8 +90,8 @@ async def awaited_datacenters(
 async def _other_datacenters(context: ServerContext) -> list[str]:
     """A server that has just started knows the others only by their federation states."""
     names = {state.datacenter for state in context.store.federation.all().value}
-    names.update(await context.call(methods.CATALOG_LIST_DATACENTERS, DatacentersRequest()) or ())
-    return sorted(names - {context.datacenter})
+    routed = await context.call(methods.CATALOG_LIST_DATACENTERS, DatacentersRequest())
+    return sorted({*names, *(routed or ())} - {context.datacenter})
 
 
 async def _roots_in(context: ServerContext, datacenter: str) -> list[ca.CARoot] | None:
