@@ -32,6 +32,13 @@ def test_three_datacenters_need_one_command_for_each_machine(
         again = guide.join("u1", "u1", guide.invitations[-1])
         assert "Kept the files" in again
         _check_secrets(guide)
+        _check_no_second_cluster(guide.machines["u1"])
+
+
+def _check_no_second_cluster(only_server: Machine) -> None:
+    only_server.types("systemctl stop proconsul && rm -r /var/lib/proconsul/raft")
+    only_server.types("systemctl start proconsul", SLOW_S)
+    assert only_server.types("curl -s localhost:8500/v1/status/peers") in ("[]", "null")
 
 
 def _check_default_deny(guide: Guide) -> None:

@@ -60,7 +60,8 @@ def _start(name: str, *, wait: bool) -> None:
 
 def _stop(name: str) -> None:
     process = int((RUN / f"{name}.pid").read_text())
-    os.kill(process, signal.SIGTERM)
+    if _runs(process):
+        os.kill(process, signal.SIGTERM)
     while _runs(process):
         time.sleep(0.05)
 

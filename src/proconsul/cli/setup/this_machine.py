@@ -7,6 +7,7 @@ everything again. Afterwards it only starts the services.
 from __future__ import annotations
 
 import json
+import shlex
 import tempfile
 from contextlib import nullcontext
 from pathlib import Path
@@ -54,7 +55,7 @@ def set_up(parsed: Parsed) -> None:
         out(
             f"\nThe token in {token} may do everything. Keep a copy in a safe place.\n"
             "To add servers and gateways:\n\n"
-            f"    export CONSUL_HTTP_TOKEN=$(cat {token})\n"
+            f"    export CONSUL_HTTP_TOKEN=$(cat {shlex.quote(str(token))})\n"
             f"    proconsul federation invite {plan.datacenter}"
         )
 
