@@ -87,12 +87,12 @@ UNLIKE = (
     (("GET", "/debug/pprof/cmdline", None), (200, "proconsul"), (200, "consul\0agent\0-")),
     (
         ("POST", "/v1/acl/login", '{"AuthMethod": "x", "BearerToken": "y"}'),
-        (501, "give out tokens instead"),
+        (403, 'auth method "x" not found'),
         (403, "ACL not found"),
     ),
     (
-        ("PUT", "/v1/acl/auth-method", '{"Name": "m", "Type": "x"}'),
-        (501, "give out tokens instead"),
+        ("PUT", "/v1/acl/auth-method", '{"Name": "m", "Type": "oidc"}'),
+        (500, "a feature of Consul Enterprise"),
         (500, "Invalid Auth Method"),
     ),
     (

@@ -60,6 +60,12 @@ FORWARDED_QUERIES_MAX = 16_384
 from another one, so that some remain for writes and other reads. Both follow `rpc_max_conns_per_client`."""
 _TIMERS: dict[Method, str] = {
     methods.ACL_APPLY: "consul.acl.apply",
+    methods.ACL_AUTH_METHOD_DELETE: "consul.acl.authmethod.delete",
+    methods.ACL_AUTH_METHOD_SET: "consul.acl.authmethod.upsert",
+    methods.ACL_BINDING_RULE_DELETE: "consul.acl.bindingrule.delete",
+    methods.ACL_BINDING_RULE_SET: "consul.acl.bindingrule.upsert",
+    methods.ACL_LOGIN: "consul.acl.login",
+    methods.ACL_LOGOUT: "consul.acl.logout",
     methods.ACL_POLICY_DELETE: "consul.acl.policy.delete",
     methods.ACL_POLICY_SET: "consul.acl.policy.upsert",
     methods.ACL_ROLE_DELETE: "consul.acl.role.delete",

@@ -97,6 +97,7 @@ def _has_privileges(tx: Transaction, token: t.ACLToken) -> bool:
     return bool(
         token.service_identities
         or token.node_identities
+        or token.templated_policies
         or any(uuid_key(link.id) in policies for link in token.policies or ())
         or any(uuid_key(link.id) in roles for link in token.roles or ())
     )

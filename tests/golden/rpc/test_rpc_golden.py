@@ -60,6 +60,8 @@ ELSEWHERE = {
 """Methods without vectors; README.md says why."""
 LATER = {
     "request.BootstrapSecret: only ours",
+    "response.AuthMethods[0].MaxTokenTTL: only ours",
+    "response.AuthMethods[0].TokenLocality: only ours",
     "response.Deleted: only ours",
     "request.MeshSince: only ours",
     "response.Versions: only ours",

@@ -14,7 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 from urllib.parse import urljoin, urlsplit
 
-from proconsul.agent.checks.connections import addresses_of, converse, tls_context
+from proconsul.net.outbound import addresses_of, converse, tls_context
 from proconsul.runtime.scheduler import checkpoint
 from proconsul.runtime.workers import load
 from proconsul.util import defaults

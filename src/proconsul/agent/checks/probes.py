@@ -8,7 +8,6 @@ import ssl
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
-from proconsul.agent.checks.connections import tls_context
 from proconsul.agent.checks.docker import DEFAULT_HOST, parse_host, run_in_container
 from proconsul.agent.checks.network import (
     ALPN,
@@ -22,6 +21,7 @@ from proconsul.agent.checks.network import (
 from proconsul.agent.checks.scripts import ScriptResult, run_script
 from proconsul.domain.catalog import CRITICAL, PASSING, WARNING
 from proconsul.domain.definitions import CheckType
+from proconsul.net.outbound import tls_context
 from proconsul.util import defaults
 from proconsul.util.address import parse_host_port
 from proconsul.util.goduration import format_duration

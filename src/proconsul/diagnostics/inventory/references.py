@@ -115,3 +115,6 @@ def _identities(row: ACLRole | ACLTokenListStub, target: str) -> Iterator[str]:
     for node in row.node_identities or ():
         if node.datacenter == target:
             yield f"NodeIdentity {node.node_name}"
+    for policy in row.templated_policies or ():
+        if target in (policy.datacenters or ()):
+            yield f"TemplatedPolicy {policy.template_name}"

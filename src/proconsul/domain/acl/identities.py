@@ -7,7 +7,14 @@ agent/consul/acl.go.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 
+from proconsul.domain.acl.templates import (
+    NODE_TEMPLATE,
+    SERVICE_TEMPLATE,
+    TEMPLATES,
+    render_template,
+)
 from proconsul.domain.acl.types import (
     MANAGEMENT_RULES,
     TYPE_CLIENT,
@@ -18,31 +25,10 @@ from proconsul.domain.acl.types import (
     ACLServiceIdentity,
     ACLToken,
 )
+from proconsul.domain.errors import DomainError
 
 _LEGACY = 1
 """`ACLPolicy.syntax` before Consul 1.4."""
-
-_SERVICE = """
-service "{name}" {{
-	policy = "write"
-}}
-service "{name}-sidecar-proxy" {{
-	policy = "write"
-}}
-service_prefix "" {{
-	policy = "read"
-}}
-node_prefix "" {{
-	policy = "read"
-}}"""
-
-_NODE = """
-node "{name}" {{
-	policy = "write"
-}}
-service_prefix "" {{
-	policy = "read"
-}}"""
 
 
 def service_policy(identity: ACLServiceIdentity) -> ACLPolicy:
@@ -50,7 +36,7 @@ def service_policy(identity: ACLServiceIdentity) -> ACLPolicy:
     name = identity.service_name
     return ACLPolicy(
         name=f"synthetic policy of service {name}",
-        rules=_SERVICE.format(name=name),
+        rules=TEMPLATES[SERVICE_TEMPLATE].render(name),
         datacenters=identity.datacenters,
     )
 
@@ -60,7 +46,7 @@ def node_policy(identity: ACLNodeIdentity) -> ACLPolicy:
     name = identity.node_name
     return ACLPolicy(
         name=f"synthetic policy of node {name}",
-        rules=_NODE.format(name=name),
+        rules=TEMPLATES[NODE_TEMPLATE].render(name),
         datacenters=[identity.datacenter],
     )
 
@@ -76,7 +62,13 @@ def embedded_policy(token: ACLToken) -> ACLPolicy | None:
 
 def has_links(token: ACLToken) -> bool:
     """Returns True if the token has policies, roles or identities. Otherwise, only its own rules count."""
-    return bool(token.policies or token.roles or token.service_identities or token.node_identities)
+    return bool(
+        token.policies
+        or token.roles
+        or token.service_identities
+        or token.node_identities
+        or token.templated_policies
+    )
 
 
 def linked_policies(token: ACLToken, roles: Iterable[ACLRole]) -> list[str]:
@@ -96,6 +88,9 @@ def valid_policies(
     for owner in owners:
         policies += map(service_policy, owner.service_identities or ())
         policies += map(node_policy, owner.node_identities or ())
+        for templated in owner.templated_policies or ():
+            with suppress(DomainError):  # a template of a later version grants nothing here
+                policies.append(render_template(templated))
     return valid_in(policies, datacenter)
 
 

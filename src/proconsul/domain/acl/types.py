@@ -7,11 +7,12 @@ Their hashes, with which replication detects differences, are Consul's (`SetHash
 from __future__ import annotations
 
 import hashlib
+import re
 from functools import cache
 from operator import attrgetter
 from typing import Annotated, Any, TypeVar
 
-from msgspec import Raw
+from msgspec import UNSET, Raw, UnsetType
 from msgspec.structs import replace
 
 from proconsul.domain.base import NIL, GoStruct, Int64, Uint64, bytes_of, raw_bytes
@@ -36,7 +37,13 @@ ID_ACCESSOR = "accessor"
 REDACTED = "<hidden>"
 """Replaces a secret that the reader may not see."""
 
+IDENTITY_NAME = re.compile(r"[a-z0-9]([a-z0-9_-]{0,254}[a-z0-9])?")
+ROLE_NAME = re.compile(r"[A-Za-z0-9_-]{1,256}")
+POLICY_NAME = re.compile(r"(?=.{1,128}\Z)[A-Za-z0-9_-]+(/[A-Za-z0-9_-]*)?")
+AUTH_METHOD_NAME = re.compile(r"[A-Za-z0-9_-]{1,128}")
+
 _HASH_BYTES = 32
+_LATER = Tag.OMIT_EMPTY | Tag.AFTER_CONSUL_1_8
 
 MANAGEMENT_RULES = """
 acl = "write"
@@ -88,6 +95,28 @@ class ACLNodeIdentity(GoStruct, frozen=True, gc=False):
     datacenter: str = ""
 
 
+class ACLTemplateVariables(GoStruct, frozen=True, gc=False):
+    """The values that are put into a template."""
+
+    name: str = ""
+
+
+class ACLTemplatedPolicy(GoStruct, frozen=True, gc=False):
+    """Gives the permissions of a template, in the named datacenters, or in all if none is named."""
+
+    template_name: str = ""
+    template_variables: Annotated[ACLTemplateVariables | None, Tag.OMIT_EMPTY] = None
+    datacenters: Annotated[list[str] | None, Tag.OMIT_EMPTY] = None
+
+    @property
+    def name(self) -> str:
+        """The value of the variable `name`, or ""."""
+        return self.template_variables.name if self.template_variables else ""
+
+
+TemplatedPolicies = Annotated[list[ACLTemplatedPolicy] | UnsetType | None, _LATER]
+
+
 class ACLToken(GoStruct, frozen=True, gc=False):
     """A token. `type` and `rules` exist only in tokens from before Consul 1.4."""
 
@@ -98,6 +127,7 @@ class ACLToken(GoStruct, frozen=True, gc=False):
     roles: Annotated[list[ACLLink] | None, Tag.OMIT_EMPTY] = None
     service_identities: Annotated[list[ACLServiceIdentity] | None, Tag.OMIT_EMPTY] = None
     node_identities: Annotated[list[ACLNodeIdentity] | None, Tag.OMIT_EMPTY] = None
+    templated_policies: TemplatedPolicies = UNSET
     type: Annotated[str, Tag.NO_JSON] = ""
     rules: Annotated[str, Tag.OMIT_EMPTY] = ""
     local: bool = False
@@ -137,6 +167,7 @@ class ACLToken(GoStruct, frozen=True, gc=False):
             or self.service_identities
             or self.node_identities
             or self.roles
+            or self.templated_policies
             or not self.type
             or self.expires_ns is not None
             or self.expiration_ttl_ns
@@ -149,7 +180,7 @@ class ACLToken(GoStruct, frozen=True, gc=False):
         _feed(digest, self.description, self.type, self.rules)
         _feed(digest, "local" if self.local else "global")
         _feed_links(digest, self.policies, self.roles)
-        _feed_identities(digest, self.service_identities, self.node_identities)
+        _feed_identities(digest, self)
         return replace(self, raw_hash=raw_bytes(digest.digest()))
 
 
@@ -162,6 +193,7 @@ class ACLTokenListStub(GoStruct, frozen=True, gc=False):
     roles: Annotated[list[ACLLink] | None, Tag.OMIT_EMPTY] = None
     service_identities: Annotated[list[ACLServiceIdentity] | None, Tag.OMIT_EMPTY] = None
     node_identities: Annotated[list[ACLNodeIdentity] | None, Tag.OMIT_EMPTY] = None
+    templated_policies: TemplatedPolicies = UNSET
     local: bool = False
     auth_method: Annotated[str, Tag.OMIT_EMPTY] = ""
     raw_expiration_time: Annotated[Raw, Tag.OMIT_EMPTY] = NIL
@@ -216,6 +248,7 @@ class ACLRole(GoStruct, frozen=True, gc=False):
     policies: Annotated[list[ACLLink] | None, Tag.OMIT_EMPTY] = None
     service_identities: Annotated[list[ACLServiceIdentity] | None, Tag.OMIT_EMPTY] = None
     node_identities: Annotated[list[ACLNodeIdentity] | None, Tag.OMIT_EMPTY] = None
+    templated_policies: TemplatedPolicies = UNSET
     raw_hash: Raw = NIL
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
@@ -225,7 +258,7 @@ class ACLRole(GoStruct, frozen=True, gc=False):
         digest = hashlib.blake2b(digest_size=_HASH_BYTES)
         _feed(digest, self.name, self.description)
         _feed_links(digest, self.policies)
-        _feed_identities(digest, self.service_identities, self.node_identities)
+        _feed_identities(digest, self)
         return replace(self, raw_hash=raw_bytes(digest.digest()))
 
 
@@ -238,6 +271,7 @@ class ACLBindingRule(GoStruct, frozen=True, gc=False):
     selector: str = ""
     bind_type: str = ""
     bind_name: str = ""
+    bind_vars: Annotated[ACLTemplateVariables | UnsetType | None, _LATER] = UNSET
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
 
@@ -257,6 +291,11 @@ class ACLAuthMethod(GoStruct, frozen=True, gc=False):
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
 
+    @property
+    def is_global(self) -> bool:
+        """True if its tokens are valid in all datacenters."""
+        return self.token_locality == "global"
+
 
 class ACLAuthMethodListStub(GoStruct, frozen=True, gc=False):
     """An auth method without its configuration."""
@@ -265,6 +304,8 @@ class ACLAuthMethodListStub(GoStruct, frozen=True, gc=False):
     type: str = ""
     display_name: Annotated[str, Tag.OMIT_EMPTY] = ""
     description: Annotated[str, Tag.OMIT_EMPTY] = ""
+    max_token_ttl_ns: Annotated[DurationString, _LATER | Tag.JSON_FIRST] = 0
+    token_locality: Annotated[str, _LATER] = ""
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
 
@@ -295,12 +336,10 @@ def _feed_links(digest: hashlib.blake2b, *lists: list[ACLLink] | None) -> None:
         _feed(digest, *(link.id for link in links or ()))
 
 
-def _feed_identities(
-    digest: hashlib.blake2b,
-    services: list[ACLServiceIdentity] | None,
-    nodes: list[ACLNodeIdentity] | None,
-) -> None:
-    for service in services or ():
+def _feed_identities(digest: hashlib.blake2b, owner: ACLToken | ACLRole) -> None:
+    for service in owner.service_identities or ():
         _feed(digest, service.service_name, *(service.datacenters or ()))
-    for node in nodes or ():
+    for node in owner.node_identities or ():
         _feed(digest, node.node_name, node.datacenter)
+    for policy in owner.templated_policies or ():
+        _feed(digest, policy.template_name, policy.name, *(policy.datacenters or ()))

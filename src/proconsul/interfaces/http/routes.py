@@ -28,7 +28,9 @@ from proconsul.interfaces.http import (
 )
 from proconsul.interfaces.http.acl import endpoints as acl
 from proconsul.interfaces.http.acl import legacy as acl_legacy
+from proconsul.interfaces.http.acl import logins as acl_logins
 from proconsul.interfaces.http.acl import permissions as acl_permissions
+from proconsul.interfaces.http.acl import templates as acl_templates
 from proconsul.interfaces.http.acl import tokens as acl_tokens
 from proconsul.interfaces.http.api import Handler, HttpApi, Route
 from proconsul.interfaces.http.diagnostics import mesh_why, probes
@@ -60,8 +62,8 @@ ACL_ROUTES: tuple[RouteSpec, ...] = tuple(
         ("/v1/acl/info/", POINT, GET, acl_legacy.info),
         ("/v1/acl/clone/", WRITE, PUT, acl_legacy.clone),
         ("/v1/acl/list", ROWS, GET, acl_legacy.every),
-        ("/v1/acl/login", POINT, POST, acl.no_logins),
-        ("/v1/acl/logout", POINT, POST, acl.no_logins),
+        ("/v1/acl/login", WRITE, POST, acl_logins.login),
+        ("/v1/acl/logout", WRITE, POST, acl_logins.logout),
         ("/v1/acl/policies", ROWS, GET, acl.policies),
         ("/v1/acl/policy", WRITE, PUT, acl.create_policy),
         ("/v1/acl/policy/", WRITE, ROW, acl.policy),
@@ -76,12 +78,15 @@ ACL_ROUTES: tuple[RouteSpec, ...] = tuple(
         ("/v1/acl/token", WRITE, PUT, acl_tokens.create_token),
         ("/v1/acl/token/self", POINT, GET, acl_tokens.own_token),
         ("/v1/acl/token/", WRITE, ROW, acl_tokens.token),
-        ("/v1/acl/binding-rules", ROWS, GET, acl.rules),
-        ("/v1/acl/binding-rule", POINT, PUT, acl.no_logins),
-        ("/v1/acl/binding-rule/", POINT, ROW, acl.rule),
-        ("/v1/acl/auth-methods", ROWS, GET, acl.auth_methods),
-        ("/v1/acl/auth-method", POINT, PUT, acl.no_logins),
-        ("/v1/acl/auth-method/", POINT, ROW, acl.auth_method),
+        ("/v1/acl/binding-rules", ROWS, GET, acl_logins.rules),
+        ("/v1/acl/binding-rule", WRITE, PUT, acl_logins.set_rule),
+        ("/v1/acl/binding-rule/", WRITE, ROW, acl_logins.rule),
+        ("/v1/acl/auth-methods", ROWS, GET, acl_logins.auth_methods),
+        ("/v1/acl/auth-method", WRITE, PUT, acl_logins.set_auth_method),
+        ("/v1/acl/auth-method/", WRITE, ROW, acl_logins.auth_method),
+        ("/v1/acl/templated-policies", POINT, GET, acl_templates.templates),
+        ("/v1/acl/templated-policy/name/", POINT, GET, acl_templates.template),
+        ("/v1/acl/templated-policy/preview/", POINT, POST, acl_templates.preview),
         ("/v1/internal/acl/rights", ROWS, GET, acl_permissions.permissions),
         ("/v1/internal/acl/authorize", ROWS, POST, acl_tokens.authorize),
     )

@@ -11,8 +11,8 @@ import ssl
 import grpc
 from google.protobuf.wrappers_pb2 import BytesValue, Int32Value
 
-from proconsul.agent.checks.connections import converse, tls_context
 from proconsul.agent.checks.network import ProbeError
+from proconsul.net.outbound import converse, tls_context
 
 _METHOD = "/grpc.health.v1.Health/Check"
 _UNHEALTHY = "gRPC application didn't report service healthy"

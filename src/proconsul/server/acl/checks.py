@@ -6,18 +6,24 @@ Consul's message (agent/consul/acl_endpoint.go).
 
 from __future__ import annotations
 
-import re
 import uuid
 from collections.abc import Callable, Mapping
 from typing import TypeVar
 
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
+from proconsul.domain.acl.templates import check_template
 from proconsul.domain.acl.types import (
+    IDENTITY_NAME,
+    POLICY_NAME,
     RESERVED_PREFIX,
+    ROLE_NAME,
     ACLLink,
     ACLNodeIdentity,
     ACLServiceIdentity,
+    ACLTemplatedPolicy,
+    TemplatedPolicies,
 )
 from proconsul.domain.validate import is_uuid
 from proconsul.server.acl.filtering import require
@@ -30,10 +36,7 @@ from proconsul.util.goquote import go_quote
 
 T = TypeVar("T")
 
-_NAME = re.compile(r"[A-Za-z0-9\-_]+")
-_NAME_CHARS_MAX = {"policy": 128, "role": 256}
-_IDENTITY = re.compile(r"[a-z0-9]([a-z0-9\-_]*[a-z0-9])?")
-_IDENTITY_CHARS_MAX = 256
+_NAMES = {"policy": POLICY_NAME, "role": ROLE_NAME}
 
 
 # --- ids and names
@@ -74,7 +77,7 @@ def identified(rows: AclQueries, table: Table[Named], row: Named) -> Named:
     noun, title = table.noun, table.noun.capitalize()
     if not row.name:
         raise RequestError(f"Invalid {title}: no Name is set")
-    if len(row.name) > _NAME_CHARS_MAX[noun] or not _NAME.fullmatch(row.name):
+    if not _NAMES[noun].fullmatch(row.name):
         raise RequestError(
             f"Invalid {title}: invalid Name. Only alphanumeric characters, '-' and '_' are allowed"
         )
@@ -162,7 +165,7 @@ def service_identities(
                 f"Service identity {go_quote(name)} cannot specify a list of datacenters on a "
                 "local token"
             )
-        if not _is_identity(name):
+        if not IDENTITY_NAME.fullmatch(name):
             raise RequestError(
                 f"Service identity {go_quote(name)} has an invalid name. Only alphanumeric "
                 "characters, '-' and '_' are allowed"
@@ -187,7 +190,7 @@ def node_identities(
             raise RequestError(f"Node identity is missing the node name field on this {noun}")
         if not identity.datacenter:
             raise RequestError(f"Node identity is missing the datacenter field on this {noun}")
-        if not _is_identity(identity.node_name):
+        if not IDENTITY_NAME.fullmatch(identity.node_name):
             raise RequestError(
                 "Node identity has an invalid name. Only alphanumeric characters, '-' and '_' are "
                 "allowed"
@@ -196,5 +199,17 @@ def node_identities(
     return [unique[key] for key in sorted(unique)] or None
 
 
-def _is_identity(name: str) -> bool:
-    return len(name) <= _IDENTITY_CHARS_MAX and _IDENTITY.fullmatch(name) is not None
+def templated_policies(
+    policies: TemplatedPolicies, *, local: bool = False
+) -> list[ACLTemplatedPolicy] | UnsetType:
+    """Returns the policies in their order, without duplicates. `local` says that a local token has them."""
+    unique = {}
+    for policy in policies or ():
+        check_template(policy)
+        if local and policy.datacenters:
+            raise RequestError(
+                f"Templated policy {go_quote(policy.template_name)} cannot specify a list of "
+                "datacenters on a local token"
+            )
+        unique[policy.template_name, policy.name, frozenset(policy.datacenters or ())] = policy
+    return list(unique.values()) or UNSET

@@ -12,7 +12,17 @@ from proconsul.domain.acl.enforce import (
 )
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl import bootstrap, leader, legacy, logins, policies, roles, tokens
+from proconsul.server.acl import (
+    auth_methods,
+    binding_rules,
+    bootstrap,
+    leader,
+    legacy,
+    logins,
+    policies,
+    roles,
+    tokens,
+)
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.context import ServerContext
 from proconsul.server.subsystem import Subsystem
@@ -26,7 +36,7 @@ async def _authorize(  # noqa: ASYNC124 - as all handlers
 
 
 def endpoints(system: AclSystem) -> list[Endpoint]:
-    modules = (bootstrap, tokens, policies, roles, logins, legacy)
+    modules = (bootstrap, tokens, policies, roles, auth_methods, binding_rules, logins, legacy)
     return [
         *(endpoint for module in modules for endpoint in module.endpoints(system)),
         Endpoint(methods.ACL_AUTHORIZE, Cost.ROWS, _authorize, system.check),

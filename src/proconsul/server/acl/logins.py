@@ -1,102 +1,150 @@
-"""`ACL.AuthMethod*`, `ACL.BindingRule*`, `ACL.Login` and `ACL.Logout` (agent/consul/acl_endpoint.go).
+"""`ACL.Login` exchanges a credential of another system for a token, and `ACL.Logout` deletes that token.
 
-Nobody can log in yet. Auth methods and binding rules can be read, since servers of Consul in the same
-quorum, or Consul's data directory, may bring some.
+A login holds nothing that other requests need while it waits for the issuer. It writes to the log only after
+the credential is verified and a binding rule has granted something.
 """
 
 from __future__ import annotations
 
-from typing import Any
+import json
+from collections import defaultdict
 
+from msgspec.structs import replace
+
+from proconsul.domain.acl import bindings
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.rpc import methods
-from proconsul.rpc.table import Call, Cost, Endpoint, Method
-from proconsul.server.acl.filtering import require
-from proconsul.server.acl.system import AclSystem
-from proconsul.server.reads import RequestError, read
-from proconsul.state.table import AUTH_METHODS, BINDING_RULES
-
-_UNSUPPORTED: tuple[Method, ...] = (
-    methods.ACL_AUTH_METHOD_SET,
-    methods.ACL_AUTH_METHOD_DELETE,
-    methods.ACL_BINDING_RULE_SET,
-    methods.ACL_BINDING_RULE_DELETE,
-    methods.ACL_LOGIN,
-    methods.ACL_LOGOUT,
+from proconsul.domain.acl.identities import has_links
+from proconsul.domain.errors import (
+    ACL_NOT_FOUND,
+    AclNotFoundError,
+    DomainError,
+    PermissionDeniedError,
 )
+from proconsul.domain.filters.filter import FilterError
+from proconsul.domain.messages import MessageType
+from proconsul.rpc import methods
+from proconsul.rpc.filters import load_filter
+from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.scheduler import checkpoint, run_steps
+from proconsul.server.acl.system import AclSystem
+from proconsul.server.acl.tokens import Tokens
+from proconsul.server.reads import RequestError
+from proconsul.state.acl import Named
+from proconsul.state.table import AUTH_METHODS, BINDING_RULES, POLICIES, ROLES, Table
+from proconsul.util.gocase import go_lower
+from proconsul.util.goquote import go_quote
 
 
 class Logins:
     def __init__(self, system: AclSystem) -> None:
         self._system, self._context, self._rows = system, system.context, system.rows
 
-    async def rule(
-        self, request: r.ACLBindingRuleGetRequest, call: Call
-    ) -> r.ACLBindingRuleResponse:
-        require(call.authorizer.acl_read())
-        return await read(
-            self._context,
-            request,
-            lambda: self._rows.by_id(BINDING_RULES, request.binding_rule_id),
-            lambda found: {"binding_rule": found},
-            r.ACLBindingRuleResponse,
+    async def login(self, request: r.ACLLoginRequest, _call: Call) -> t.ACLToken:
+        if (auth := request.auth) is None:
+            raise RequestError("Invalid Login request: Missing auth parameters")
+        if request.token:
+            raise RequestError("do not provide a token when logging in")
+        method = self._method(auth.auth_method)
+        validator = await self._system.validators.get(method)
+        identity = await validator.verify(auth.bearer_token, self._context.unix_ns() / 1e9)
+        async with self._context.shared_writes.admit():
+            token = self._bind(await self._matching_rules(method, identity), identity)
+            if not self._method(method.name).is_same(method):
+                raise RequestError("the auth method was changed during the login: log in again")
+            if not has_links(token):
+                raise PermissionDeniedError(
+                    f"no binding rule of the auth method {method.name} grants anything to this identity"
+                )
+            token = replace(
+                token,
+                description=_description(auth.meta),
+                local=not method.is_global,
+                expiration_ttl_ns=method.max_token_ttl_ns,
+            )
+            return await Tokens(self._system).issue(token, method.name)
+
+    def _method(self, name: str) -> t.ACLAuthMethod:
+        """Returns an auth method that can issue tokens here and now."""
+        here, primary = self._context.datacenter, self._system.primary_datacenter
+        if (method := self._rows.by_name(AUTH_METHODS, name).value) is None:
+            # Agents search errors for phrases such as "No cluster leader", so only real names are quoted.
+            shown = f" {go_quote(name)}" if t.AUTH_METHOD_NAME.fullmatch(name) else ""
+            raise RequestError(f"{ACL_NOT_FOUND}: auth method{shown} not found in {here}")
+        if method.is_global and not self._system.is_primary:
+            raise RequestError(
+                f"the auth method {method.name} issues global tokens, but {here} is no longer the primary "
+                f"datacenter: create it in {primary} and log in there, or make its TokenLocality local"
+            )
+        return method
+
+    async def _matching_rules(
+        self, method: t.ACLAuthMethod, identity: bindings.LoginIdentity
+    ) -> list[t.ACLBindingRule]:
+        name, matching = go_lower(method.name), []
+        query = self._rows.all(BINDING_RULES, lambda rule: go_lower(rule.auth_method) == name)
+        for rule in (await run_steps(query)).value:
+            await checkpoint()
+            try:
+                selector = await load_filter(rule.selector, type(identity.fields))
+                if await run_steps(selector.select([identity.fields])):
+                    matching.append(rule)
+            except (
+                FilterError
+            ) as error:  # skipping the rule is not safe, since its policies may deny
+                raise RequestError(f"binding rule {rule.id}: {error}") from None
+        return matching
+
+    def _bind(self, rules: list[t.ACLBindingRule], identity: bindings.LoginIdentity) -> t.ACLToken:
+        """Returns a token with what the rules grant."""
+        names, templates = defaultdict[str, list[str]](list), []
+        for rule in rules:
+            try:
+                if rule.bind_type == bindings.TEMPLATE:
+                    templates.append(bindings.bound_template(rule, identity.variables))
+                else:
+                    names[rule.bind_type].append(bindings.bound_name(rule, identity.variables))
+            except DomainError as error:
+                raise PermissionDeniedError(f"binding rule {rule.id}: {error}") from None
+        here = self._context.datacenter
+        return t.ACLToken(
+            policies=self._links(POLICIES, names[bindings.POLICY]),
+            roles=self._links(ROLES, names[bindings.ROLE]),
+            service_identities=[t.ACLServiceIdentity(name) for name in names[bindings.SERVICE]],
+            node_identities=[t.ACLNodeIdentity(name, here) for name in names[bindings.NODE]],
+            templated_policies=templates,
         )
 
-    async def rules(
-        self, request: r.ACLBindingRuleListRequest, call: Call
-    ) -> r.ACLBindingRuleListResponse:
-        require(call.authorizer.acl_read())
+    def _links(self, table: Table[Named], names: list[str]) -> list[t.ACLLink]:
+        """Returns links to those roles or policies that exist."""
+        return [
+            t.ACLLink(row.id) for name in names if (row := self._rows.stored_by_name(table, name))
+        ]
 
-        def wanted(rule: t.ACLBindingRule) -> bool:
-            return request.auth_method in ("", rule.auth_method)
-
-        return await self._system.listed(
-            request,
-            lambda: self._rows.all(BINDING_RULES, wanted),
-            lambda rows: {"binding_rules": rows},
-            r.ACLBindingRuleListResponse,
-        )
-
-    async def method(
-        self, request: r.ACLAuthMethodGetRequest, call: Call
-    ) -> r.ACLAuthMethodResponse:
-        require(call.authorizer.acl_read())
-        return await read(
-            self._context,
-            request,
-            lambda: self._rows.by_name(AUTH_METHODS, request.auth_method_name),
-            lambda found: {"auth_method": found},
-            r.ACLAuthMethodResponse,
-        )
-
-    async def methods(
-        self, request: r.ACLAuthMethodListRequest, call: Call
-    ) -> r.ACLAuthMethodListResponse:
-        require(call.authorizer.acl_read())
-        return await self._system.listed(
-            request,
-            lambda: self._rows.all(AUTH_METHODS),
-            lambda rows: {
-                "auth_methods": [t.stub_of(row, t.ACLAuthMethodListStub) for row in rows] or None
-            },
-            r.ACLAuthMethodListResponse,
-        )
+    async def logout(self, request: r.ACLLogoutRequest, _call: Call) -> bool:
+        token = self._rows.token_by_secret(request.token).value
+        if not self._system.is_primary and not (token and token.local):  # it may not be copied yet
+            return await self._system.ask_primary(methods.ACL_LOGOUT, request)
+        if token is None:
+            raise AclNotFoundError
+        if not token.auth_method:
+            raise PermissionDeniedError("token wasn't created via login")
+        command = r.ACLTokenBatchDeleteRequest([token.accessor_id])
+        await self._system.write(MessageType.ACL_TOKEN_DELETE, command, "token", token.secret_id)
+        return True
 
 
-async def _refuse(_request: Any, _call: Call) -> None:  # noqa: ASYNC124 - as all handlers
-    raise RequestError("auth methods are not supported by this server yet: give out tokens instead")
+def _description(meta: dict[str, str] | None) -> str:
+    """Returns Consul's text, which programs parse to find their tokens."""
+    encoded = json.dumps(meta, sort_keys=True, separators=(",", ":"), ensure_ascii=False)
+    return f"token created via login: {encoded}" if meta else "token created via login"
 
 
 def endpoints(system: AclSystem) -> list[Endpoint]:
-    logins, prepare = Logins(system), system.to_logins
+    logins = Logins(system)
     return [
-        Endpoint(methods.ACL_BINDING_RULE_READ, Cost.POINT, logins.rule, prepare),
-        Endpoint(methods.ACL_BINDING_RULE_LIST, Cost.ROWS, logins.rules, prepare),
-        Endpoint(methods.ACL_AUTH_METHOD_READ, Cost.POINT, logins.method, prepare),
-        Endpoint(methods.ACL_AUTH_METHOD_LIST, Cost.ROWS, logins.methods, prepare),
-        *(
-            Endpoint(method, Cost.POINT, _refuse, prepare, needs_token=False)
-            for method in _UNSUPPORTED
+        Endpoint(methods.ACL_LOGIN, Cost.WRITE, logins.login, system.to_logins, needs_token=False),
+        Endpoint(
+            methods.ACL_LOGOUT, Cost.WRITE, logins.logout, system.to_tokens, needs_token=False
         ),
     ]

@@ -154,8 +154,7 @@ class ReplicatedRoles:
         return row.id
 
     def version(self, row: t.ACLRole) -> object:
-        identities = row.service_identities or None, row.node_identities or None
-        return bytes_of(row.raw_hash), row.name, identities, _ids(row.policies)
+        return bytes_of(row.raw_hash), row.name, _identities(row), _ids(row.policies)
 
     def superseded(self, _rows: Sequence[Any]) -> list[str]:
         return []
@@ -216,9 +215,14 @@ class ReplicatedTokens:
         return row.accessor_id
 
     def version(self, row: t.ACLToken | t.ACLTokenListStub) -> object:
-        identities = row.service_identities or None, row.node_identities or None
         created_ns = decode_time(bytes_of(row.raw_create_time))
-        return bytes_of(row.raw_hash), created_ns, identities, _ids(row.policies), _ids(row.roles)
+        return (
+            bytes_of(row.raw_hash),
+            created_ns,
+            _identities(row),
+            _ids(row.policies),
+            _ids(row.roles),
+        )
 
     def superseded(self, rows: Sequence[t.ACLToken]) -> list[str]:
         pairs = ((self._rows.token_by_accessor(row.accessor_id).value, row) for row in rows)
@@ -236,6 +240,11 @@ class ReplicatedTokens:
             list(rows), allow_missing_links=True, from_replication=True
         )
         return MessageType.ACL_TOKEN_SET, command
+
+
+def _identities(row: t.ACLRole | t.ACLToken | t.ACLTokenListStub) -> list[object]:
+    kinds = row.service_identities, row.node_identities, row.templated_policies
+    return [kind or None for kind in kinds]
 
 
 def _ids(links: list[t.ACLLink] | None) -> list[str]:

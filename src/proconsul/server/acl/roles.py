@@ -16,6 +16,7 @@ from proconsul.server.acl.checks import (
     node_identities,
     rows_of_token,
     service_identities,
+    templated_policies,
 )
 from proconsul.server.acl.filtering import require
 from proconsul.server.acl.system import AclSystem
@@ -89,7 +90,10 @@ class Roles:
             policies=links_by_id(self._rows, POLICIES, role.policies, ids_must_exist=False),
             service_identities=service_identities(role.service_identities, "role"),
             node_identities=node_identities(role.node_identities, "role"),
+            templated_policies=templated_policies(role.templated_policies),
         ).hashed()
+        if role.templated_policies:
+            self._system.refuse_beside_consul("TemplatedPolicies")
         command = r.ACLRoleBatchSetRequest([role])
         await self._system.write(MessageType.ACL_ROLE_SET, command, "role", role.id)
         return self._rows.by_id(ROLES, role.id).value or role

@@ -25,6 +25,7 @@ from proconsul.rpc.table import Method, ResponseT
 from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.workers import compute
 from proconsul.server.acl.replication import AclReplication
+from proconsul.server.acl.validator_cache import ValidatorCache
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, scan
 from proconsul.state.watch import QueryResult
@@ -49,6 +50,7 @@ class AclSystem:
         self.context, self.resolver = context, resolver
         self.settings = context.config.acl
         self.rows = context.store.acl
+        self.validators = ValidatorCache(context)
         self.replication = AclReplication(context) if self.settings.enabled else None
 
     @property
@@ -135,6 +137,14 @@ class AclSystem:
             return await self.context.apply(type_, command)
         finally:
             self.resolver.forget(noun, row_id)
+
+    def refuse_beside_consul(self, feature: str) -> None:
+        """Raises `RequestError` if a server of Consul 1.8, which lacks the feature, is in Raft."""
+        if self.context.has_consul_servers():
+            raise RequestError(
+                f"{self.context.datacenter} has a server of Consul, which does not know {feature}: "
+                "replace it with proconsul, or use a role or an identity"
+            )
 
     async def check_rules(self, owner: str, rules: str, syntax: Syntax) -> None:
         """Raises `RequestError` for invalid rules. Logs unknown keys with the name of their `owner`."""

@@ -25,6 +25,7 @@ from proconsul.server.acl.checks import (
     links_by_id,
     node_identities,
     service_identities,
+    templated_policies,
     token_id,
 )
 from proconsul.server.acl.filtering import require
@@ -143,6 +144,7 @@ class Tokens:
             roles=token.roles,
             service_identities=token.service_identities,
             node_identities=token.node_identities,
+            templated_policies=token.templated_policies,
             local=token.local,
             description=given.description or token.description,
             raw_expiration_time=token.raw_expiration_time,
@@ -178,8 +180,18 @@ class Tokens:
             except StateError as error:
                 raise RequestError(f"Failed acl token lookup by accessor: {error}") from error
         is_new = create or not token.accessor_id
-        token = self._checked(self._created(token) if is_new else self._updated(token))
-        command = r.ACLTokenBatchSetRequest([token])
+        return await self._store(self._created(token) if is_new else self._updated(token))
+
+    async def issue(self, token: t.ACLToken, auth_method: str) -> t.ACLToken:
+        """Creates the token of a login. The caller has checked that this datacenter may write it."""
+        token = replace(self._created(token), auth_method=auth_method)
+        return await self._store(token, is_login=True)
+
+    async def _store(self, token: t.ACLToken, *, is_login: bool = False) -> t.ACLToken:
+        token = self._checked(token)
+        command = r.ACLTokenBatchSetRequest(
+            [token], allow_missing_links=is_login, prohibit_unprivileged=is_login
+        )
         await self._system.write(MessageType.ACL_TOKEN_SET, command, "token", token.secret_id)
         stored = self._rows.token_by_accessor(token.accessor_id).value
         if stored is None:
@@ -267,7 +279,10 @@ class Tokens:
                 token.service_identities, "token", local=token.local
             ),
             node_identities=node_identities(token.node_identities, "token"),
+            templated_policies=templated_policies(token.templated_policies, local=token.local),
         )
+        if token.templated_policies:
+            self._system.refuse_beside_consul("TemplatedPolicies")
         if token.rules:
             raise RequestError("Rules cannot be specified for this token")
         if token.type:

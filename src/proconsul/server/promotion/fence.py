@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
 SHARED_WRITES = ("ACL.", "ConfigEntry.", "Intention.", "Invitation.", "ConnectCA.ConfigurationSet")
 """Federation states are not among them, because each datacenter publishes its own again."""
+UNGUARDED = ("ACL.Login", "ACL.AuthMethodSet")
+"""They wait for an issuer, which must not delay a handover. A login calls `admit` afterwards."""
 
 
 class WriteFence:
@@ -74,7 +76,11 @@ class WriteFence:
                     return await handler(request, call)
             return await self._context.call(method, request)
 
-        if not method.is_read and method.name.startswith(SHARED_WRITES):
+        if (
+            not method.is_read
+            and method.name.startswith(SHARED_WRITES)
+            and method.name not in UNGUARDED
+        ):
             endpoint.handler = guarded
         return endpoint
 

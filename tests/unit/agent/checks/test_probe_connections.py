@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from proconsul.agent.checks import connections as probe_connections
 from proconsul.agent.checks.network import ProbeError, http_probe, tcp_probe
+from proconsul.net import outbound as probe_connections
 
 
 def test_lookups_that_hang_leave_the_agents_threads_free(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -159,11 +159,3 @@ def test_the_agents_own_tokens() -> None:
     assert put(api, "/v1/agent/token/agent", '{"Foo":1}').status == 400
     for odd in ("1e308", "[null]", "true"):
         assert put(api, "/v1/agent/token/agent", odd).status == 400
-
-
-def test_nobody_logs_in() -> None:
-    api, agent = _api()
-    answer = asyncio.run(ask(api, "POST", "/v1/acl/login", b"{}"))
-    assert answer.status == 501
-    assert put(api, "/v1/acl/auth-method/x", "{}").status == 501
-    assert agent.calls == []

@@ -237,10 +237,7 @@ def test_old_clients_are_sent_rules_once() -> None:
     assert asked("GetPolicy", request, NOBODY).policy is None
 
 
-def test_nobody_logs_in() -> None:
-    for method in ("Login", "Logout", "AuthMethodSet", "BindingRuleDelete"):
-        with pytest.raises(ProconsulError, match="auth methods are not supported by this server"):
-            Asked()(method, r.ACLLogoutRequest(), NOBODY)
+def test_empty_lists_of_auth_methods_and_rules_are_those_of_consul() -> None:
     assert Asked()("AuthMethodList", r.ACLAuthMethodListRequest()).auth_methods is None
     assert Asked()("BindingRuleList", r.ACLBindingRuleListRequest()).binding_rules == []
 

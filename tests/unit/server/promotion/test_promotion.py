@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import functools
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from promotion_support import ACL, MASTER, federation
+from promotion_support import ACL, MASTER, federation, on_a_loop
 from server_support import client, running
 
 from proconsul.acl.settings import AclSettings
@@ -23,14 +22,6 @@ from proconsul.server.promotion import handover
 from proconsul.testing.waiting import until
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
-
-
-def on_a_loop(test: Callable[..., Any]) -> Callable[..., None]:
-    @functools.wraps(test)
-    def run(**fixtures: Any) -> None:
-        asyncio.run(test(**fixtures))
-
-    return run
 
 
 @on_a_loop

@@ -1,4 +1,4 @@
-"""`/v1/acl/` except tokens and the endpoints from before Consul 1.4 (`agent/acl_endpoint.go`)."""
+"""Bootstrap, policies and roles below `/v1/acl/`, and what all its handlers share."""
 
 from __future__ import annotations
 
@@ -213,52 +213,7 @@ async def _set_role(api: HttpApi, req: ApiRequest, role_id: str) -> Response:
     return api.json(req, json_view(stored))
 
 
-# --- auth methods and binding rules: read only
-
-
-async def rules(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/acl/binding-rules"""
-    request = r.ACLBindingRuleListRequest(
-        auth_method=req.first("authmethod"), **query_options(req, api.config)
-    )
-    out = await call_acl(api, methods.ACL_BINDING_RULE_LIST, request)
-    return api.json(req, Rows(out.binding_rules or (), json_view), api.meta(out))
-
-
-async def rule(api: HttpApi, req: ApiRequest) -> Response:
-    """/v1/acl/binding-rule/:id"""
-    if req.request.method != "GET":
-        return await no_logins(api, req)
-    if not req.rest:
-        raise refused("Missing binding rule ID")
-    options = query_options(req, api.config)
-    request = r.ACLBindingRuleGetRequest(binding_rule_id=req.rest, **options)
-    out = await call_acl(api, methods.ACL_BINDING_RULE_READ, request)
-    if out.binding_rule is None:
-        return Response(404)
-    return api.json(req, json_view(out.binding_rule), api.meta(out))
-
-
-async def auth_methods(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/acl/auth-methods"""
-    request = r.ACLAuthMethodListRequest(**query_options(req, api.config))
-    out = await call_acl(api, methods.ACL_AUTH_METHOD_LIST, request)
-    rows = [json_view(row) for row in out.auth_methods or ()]
-    return api.json(req, rows, api.meta(out))
-
-
-async def auth_method(api: HttpApi, req: ApiRequest) -> Response:
-    """/v1/acl/auth-method/:name"""
-    if req.request.method != "GET":
-        return await no_logins(api, req)
-    if not req.rest:
-        raise refused("Missing auth method name")
-    options = query_options(req, api.config)
-    request = r.ACLAuthMethodGetRequest(auth_method_name=req.rest, **options)
-    out = await call_acl(api, methods.ACL_AUTH_METHOD_READ, request)
-    if out.auth_method is None:
-        return Response(404)
-    return api.json(req, json_view(out.auth_method), api.meta(out))
+# --- rules from before Consul 1.4
 
 
 async def translate_rules(api: HttpApi, req: ApiRequest) -> Response:
@@ -293,8 +248,3 @@ async def translate_token(api: HttpApi, req: ApiRequest) -> Response:
         return text_response(200, translated, api.meta(out))
     except RulesError as error:
         raise HttpError(500, f"Failed to parse legacy rules: {error}", api.meta(out)) from None
-
-
-async def no_logins(_api: HttpApi, _req: ApiRequest) -> Response:  # noqa: ASYNC124 - as all handlers
-    """Refuses writes of auth methods and binding rules, login and logout."""
-    raise HttpError(501, "auth methods are not supported yet: give out tokens instead")

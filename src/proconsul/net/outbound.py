@@ -1,8 +1,8 @@
-"""Opens the connections of probes, without holding up anything else.
+"""Opens connections to other programs, such as the targets of checks, without holding up anything else.
 
 Clients choose the targets of checks. Names whose lookups hang must therefore not occupy the threads that the
 rest of the agent uses. A target can also make a TLS handshake cost 300 ms (`net.tls_handshake`), so
-probes with TLS have an event loop of their own.
+connections with TLS have an event loop of their own.
 """
 
 from __future__ import annotations

@@ -1,0 +1,100 @@
+"""Verifies JWTs by the practices of RFC 8725. It knows nothing of auth methods or ACL tokens.
+
+Keys come only from the settings. The headers `jwk`, `jku`, `x5c` and `x5u` are never used. Errors quote
+nothing from a JWT that is not verified.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any
+
+import jwt
+import msgspec
+
+from proconsul.acl.auth.keys import PublicKey, RemoteKeys, parse_pem
+from proconsul.domain.acl.bindings import LoginIdentity
+from proconsul.domain.acl.claims import ALGORITHMS, JwtConfig, check_claims, map_claims
+from proconsul.domain.errors import PermissionDeniedError
+from proconsul.runtime.single_flight import Spawn
+from proconsul.runtime.workers import compute
+
+JWT_CHARS_MAX = 32 * 1024
+NOT_A_JWT = f"the bearer token is not a signed JWT of at most {JWT_CHARS_MAX} characters"
+
+
+def read_header(token: str) -> dict[str, Any] | None:
+    """Returns the unverified header, or None if this is not a JWT."""
+    if len(token) <= JWT_CHARS_MAX and token.isascii():
+        with suppress(jwt.PyJWTError):
+            return jwt.get_unverified_header(token)
+    return None
+
+
+class JwtValidator:
+    """Verifies the JWTs of one issuer. Keep it, because it caches the keys."""
+
+    def __init__(self, config: JwtConfig, spawn: Spawn) -> None:
+        """Does no I/O. Raises `DomainError` for invalid settings."""
+        config.validate()
+        self._config = config
+        self._static = [
+            parse_pem(pem, f"JWTValidationPubKeys[{at}]")
+            for at, pem in enumerate(config.jwt_validation_pub_keys or ())
+        ]
+        self._remote = None if self._static else RemoteKeys(config, spawn)
+        self.blank = self._identity({})
+        """An identity without values, by which selectors and variables can be checked."""
+
+    async def probe(self) -> None:
+        """Raises `DomainError` if the issuer's keys cannot be fetched."""
+        if self._remote:
+            await self._remote.fetch()
+
+    async def verify(self, token: str, now_s: float) -> LoginIdentity:
+        """Returns the identity in a JWT that is valid at the Unix time `now_s`.
+
+        Raises `PermissionDeniedError` if it is not, and `DomainError` or `BusyError` if the issuer fails.
+        """
+        payload = await self._signed_payload(token.strip())
+        try:
+            claims = msgspec.json.decode(payload, type=dict[str, Any])
+        except (msgspec.DecodeError, ValueError, RecursionError):
+            raise PermissionDeniedError("the claims of the JWT are not a JSON object") from None
+        if self._remote and self._remote.issuer not in ("", claims.get("iss")):
+            raise PermissionDeniedError("the issuer of the JWT (iss) is not the OIDCDiscoveryURL")
+        check_claims(self._config, claims, now_s)
+        return self._identity(claims)
+
+    async def _signed_payload(self, token: str) -> bytes:
+        if (header := read_header(token)) is None:
+            raise PermissionDeniedError(NOT_A_JWT)
+        allowed = self._config.jwt_supported_algs or ALGORITHMS
+        if header.get("alg") not in allowed:
+            raise PermissionDeniedError(
+                f"the algorithm of the JWT (alg) must be one of {', '.join(allowed)}"
+            )
+        keys = self._remote.cached() if self._remote else self._static
+        payload = await compute(_verify_signature, token, header, keys)
+        if payload is None and self._remote:  # the issuer may have rotated its keys
+            payload = await compute(_verify_signature, token, header, await self._remote.fetch())
+        if payload is None:
+            raise PermissionDeniedError("no known key successfully validated the token signature")
+        return payload
+
+    def _identity(self, claims: dict[str, Any]) -> LoginIdentity:
+        mapped, keys = (
+            map_claims(self._config, claims),
+            (self._config.claim_mappings or {}).values(),
+        )
+        return LoginIdentity(mapped, {f"value.{key}": mapped.value.get(key, "") for key in keys})
+
+
+def _verify_signature(token: str, header: dict[str, Any], keys: list[PublicKey]) -> bytes | None:
+    """Returns the payload if one of the keys has signed it."""
+    wanted = header.get("kid")
+    for key, algorithms, key_id in keys:
+        if header["alg"] in algorithms and (not wanted or not key_id or wanted == key_id):
+            with suppress(jwt.PyJWTError):
+                return bytes(jwt.api_jws.decode(token, key, algorithms))
+    return None

@@ -1,0 +1,47 @@
+"""Builds the validator for each type of auth method."""
+
+from __future__ import annotations
+
+from typing import TypeAlias, TypeVar
+
+from proconsul.acl.auth.jwt_validator import JwtValidator
+from proconsul.acl.auth.kubernetes import KubernetesConfig, KubernetesValidator
+from proconsul.domain.acl.claims import JwtConfig
+from proconsul.domain.acl.types import ACLAuthMethod
+from proconsul.domain.errors import DomainError
+from proconsul.domain.golang.weak_decode import WeakDecodeError, weak_decode
+from proconsul.runtime.single_flight import Spawn
+
+Validator: TypeAlias = JwtValidator | KubernetesValidator
+Config = TypeVar("Config", JwtConfig, KubernetesConfig)
+
+_UNSUPPORTED = {
+    "oidc": '. "oidc" is a feature of Consul Enterprise: use "jwt" with OIDCDiscoveryURL',
+    "aws-iam": '. "aws-iam" is not supported',
+}
+
+
+def build_validator(method: ACLAuthMethod, spawn: Spawn) -> Validator:
+    """Does no I/O, and may run on a thread. Raises `DomainError` for an invalid type or configuration."""
+    match method.type:
+        case "jwt":
+            return JwtValidator(_decode(method, JwtConfig), spawn)
+        case "kubernetes":
+            return KubernetesValidator(_decode(method, KubernetesConfig))
+        case other:
+            raise DomainError(
+                f"Type should be one of: [jwt kubernetes]{_UNSUPPORTED.get(other, '')}"
+            )
+
+
+def _decode(method: ACLAuthMethod, type_: type[Config]) -> Config:
+    try:
+        config, unknown = weak_decode(method.config or {}, type_)
+    except (WeakDecodeError, ValueError, OverflowError) as error:
+        raise DomainError(f"error decoding config: {error}") from None
+    if unknown:
+        raise DomainError(
+            f"error decoding config: invalid keys: {', '.join(unknown)}. "
+            f"The keys are {', '.join(type_.__struct_encode_fields__)}"
+        )
+    return config

@@ -1,0 +1,72 @@
+"""Computes the names that binding rules give to the identity of a login."""
+
+from __future__ import annotations
+
+import re
+import string
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from msgspec import Struct
+
+from proconsul.domain.acl import types as t
+from proconsul.domain.acl.templates import check_template
+from proconsul.domain.errors import DomainError
+from proconsul.util.goquote import go_quote
+
+SERVICE, NODE, ROLE, POLICY, TEMPLATE = "service", "node", "role", "policy", "templated-policy"
+_NAMES = {SERVICE: t.IDENTITY_NAME, NODE: t.IDENTITY_NAME, ROLE: t.ROLE_NAME, POLICY: t.POLICY_NAME}
+BIND_TYPES = (*_NAMES, TEMPLATE)
+
+_VARIABLE = re.compile(r"\$\{([^${}]*)\}")
+_LOWER = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
+"""Unicode's rules would turn the Kelvin sign into `k`, and so one user's name into that of another."""
+
+
+class LoginIdentity(NamedTuple):
+    """What an auth method has verified about a caller."""
+
+    fields: Struct
+    """The row that selectors are evaluated on."""
+    variables: Mapping[str, str]
+    """The values of `${...}`. An attribute that the caller lacks is empty."""
+
+
+def interpolate(text: str, variables: Mapping[str, str]) -> str:
+    """Replaces each `${name}`. Raises `DomainError` for unknown names and other expressions."""
+
+    def value(found: re.Match[str]) -> str:
+        if (name := found[1].strip()) not in variables:
+            known = ", ".join(sorted(variables)) or "none"
+            raise DomainError(f"unknown variable accessed: {name} (the variables are: {known})")
+        return variables[name]
+
+    return _VARIABLE.sub(value, text)
+
+
+def bound_name(rule: t.ACLBindingRule, variables: Mapping[str, str]) -> str:
+    """Returns the name of the service, node, role or policy of a rule. Raises `DomainError`."""
+    if rule.bind_type not in _NAMES:
+        raise DomainError(f"unknown BindType {go_quote(rule.bind_type)}")
+    name = interpolate(rule.bind_name, _lowered(variables))
+    if not _NAMES[rule.bind_type].fullmatch(name):
+        raise DomainError(
+            f"computed {go_quote(rule.bind_type)} bind name for bind target is invalid: "
+            + go_quote(name[:300])
+        )
+    return name
+
+
+def bound_template(rule: t.ACLBindingRule, variables: Mapping[str, str]) -> t.ACLTemplatedPolicy:
+    """Returns the templated policy of a rule. Raises `DomainError`."""
+    variables = _lowered(variables)
+    name = interpolate(rule.bind_vars.name, variables) if rule.bind_vars else ""
+    policy = t.ACLTemplatedPolicy(
+        interpolate(rule.bind_name, variables), t.ACLTemplateVariables(name) if name else None
+    )
+    check_template(policy)
+    return policy
+
+
+def _lowered(variables: Mapping[str, str]) -> dict[str, str]:
+    return {name: value.translate(_LOWER) for name, value in variables.items()}

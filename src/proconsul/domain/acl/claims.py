@@ -1,0 +1,162 @@
+"""The settings of the auth method `jwt`, and the rules for the claims of a JWT (RFC 7519, section 4.1).
+
+Signatures are not checked here, but in `acl.auth`.
+"""
+
+from __future__ import annotations
+
+import builtins
+from collections.abc import Mapping
+from typing import Any
+
+from msgspec import Struct, field
+
+from proconsul.domain.base import GoStruct, Int64
+from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.util.goquote import go_quote
+
+ALGORITHMS = (
+    "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA",
+)  # fmt: skip
+"""Only asymmetric ones. With HMAC, everybody who knows the public key could sign (RFC 8725, section 2.1)."""
+ASSUMED_LIFE_S, CLOCK_SKEW_S = 150.0, 60.0
+_TIME_S_MAX = 1 << 53
+
+
+class JwtConfig(GoStruct, frozen=True, gc=False):
+    """Says which JWTs are accepted. A leeway of 0 means the default, and a negative one means none."""
+
+    jwt_validation_pub_keys: list[str] | None = field(default=None, name="JWTValidationPubKeys")
+    jwks_url: str = field(default="", name="JWKSURL")
+    jwks_ca_cert: str = field(default="", name="JWKSCACert")
+    oidc_discovery_url: str = field(default="", name="OIDCDiscoveryURL")
+    oidc_discovery_ca_cert: str = field(default="", name="OIDCDiscoveryCACert")
+    jwt_supported_algs: list[str] | None = field(default=None, name="JWTSupportedAlgs")
+    bound_issuer: str = ""
+    bound_audiences: list[str] | None = None
+    claim_mappings: dict[str, str] | None = None
+    list_claim_mappings: dict[str, str] | None = None
+    expiration_leeway_ns: Int64 = 0
+    """How long a JWT without `exp` is valid."""
+    not_before_leeway_ns: Int64 = 0
+    """How long before its `exp` a JWT without `nbf` and `iat` becomes valid."""
+    clock_skew_leeway_ns: Int64 = 0
+
+    def validate(self) -> None:
+        """Raises `DomainError` if settings contradict each other."""
+        sources = (self.jwt_validation_pub_keys, self.jwks_url, self.oidc_discovery_url)
+        if sum(map(bool, sources)) != 1:
+            raise DomainError(
+                "exactly one of 'JWTValidationPubKeys', 'JWKSURL', or 'OIDCDiscoveryURL' must be set"
+                ' for type "jwt"'
+            )
+        for name, url, ca_pem in (
+            ("JWKS", self.jwks_url, self.jwks_ca_cert),
+            ("OIDCDiscovery", self.oidc_discovery_url, self.oidc_discovery_ca_cert),
+        ):
+            if ca_pem and not url:
+                raise DomainError(f"'{name}CACert' should not be set unless '{name}URL' is set")
+        if unknown := set(self.jwt_supported_algs or ()).difference(ALGORITHMS):
+            raise DomainError(
+                f"Invalid supported algorithm: {min(unknown)}. Use {', '.join(ALGORITHMS)}"
+            )
+        for name, mappings in (("", self.claim_mappings), ("List", self.list_claim_mappings)):
+            claim_of: dict[str, str] = {}
+            for claim, key in (mappings or {}).items():
+                if claim_of.setdefault(key, claim) != claim:
+                    raise DomainError(
+                        f"{name}ClaimMappings contains multiple mappings for key {go_quote(key)}"
+                    )
+
+
+class MappedClaims(Struct, frozen=True):
+    """The claims that selectors see. Those that a JWT lacks have no key."""
+
+    value: dict[str, str]
+    list: dict[str, builtins.list[str]]
+
+
+def check_claims(config: JwtConfig, claims: Mapping[str, Any], now_s: float) -> None:
+    """Raises `PermissionDeniedError` unless issuer, audience and times are right. `now_s` is Unix time."""
+    if config.bound_issuer and claims.get("iss") != config.bound_issuer:
+        raise PermissionDeniedError("the issuer of the JWT (iss) is not the BoundIssuer")
+    audiences = _as_list(claims.get("aud"))
+    if config.bound_audiences:
+        if not any(bound in audiences for bound in config.bound_audiences):
+            raise PermissionDeniedError("aud claim does not match any bound audience")
+    elif audiences and not config.oidc_discovery_url:
+        raise PermissionDeniedError(
+            "audience claim found in JWT but no audiences are bound: set BoundAudiences"
+        )
+    start_s, end_s = _validity(config, claims)
+    skew_s = _leeway_s(config.clock_skew_leeway_ns, CLOCK_SKEW_S)
+    if now_s - skew_s >= end_s:
+        raise PermissionDeniedError("the JWT is expired (exp): get a new one, or check the clocks")
+    if now_s + skew_s < start_s:
+        raise PermissionDeniedError("the JWT is not valid yet (nbf, iat): check the clocks")
+
+
+def _validity(config: JwtConfig, claims: Mapping[str, Any]) -> tuple[float, float]:
+    """Returns when a JWT becomes valid, and when it expires. One follows from the other if it is missing."""
+    times = {name: claims[name] for name in ("iat", "nbf", "exp") if claims.get(name) is not None}
+    for name, value in times.items():
+        if type(value) not in (int, float) or not abs(value) < _TIME_S_MAX:
+            raise PermissionDeniedError(f"the claim {name} of the JWT is not a time in seconds")
+    if "exp" not in times and (config.oidc_discovery_url or not times):
+        raise PermissionDeniedError("the JWT has no expiration time (exp)")
+    end_s = times.pop("exp", None)
+    if end_s is None:
+        end_s = max(times.values()) + _leeway_s(config.expiration_leeway_ns, ASSUMED_LIFE_S)
+    assumed_start_s = end_s - _leeway_s(config.not_before_leeway_ns, ASSUMED_LIFE_S)
+    return max(times.values(), default=assumed_start_s), end_s
+
+
+def _leeway_s(setting_ns: int, default_s: float) -> float:
+    return max(setting_ns, 0) / 1e9 if setting_ns else default_s
+
+
+def map_claims(config: JwtConfig, claims: Mapping[str, Any]) -> MappedClaims:
+    """Applies the mappings. Raises `PermissionDeniedError` if a claim has the wrong type."""
+    mapped = MappedClaims({}, {})
+    for name, key in (config.claim_mappings or {}).items():
+        if (claim := _find(claims, name)) is not None:
+            mapped.value[key] = _as_string(name, claim)
+    for name, key in (config.list_claim_mappings or {}).items():
+        if (claim := _find(claims, name)) is not None:
+            mapped.list[key] = [_as_string(name, item) for item in _as_list(claim) if item != ""]
+    return mapped
+
+
+def _find(claims: Mapping[str, Any], name: str) -> Any:
+    """Returns a claim by its name or by a JSON pointer (RFC 6901); None if it is missing."""
+    if not name.startswith("/"):
+        return claims.get(name)
+    found: Any = claims
+    for step in name.split("/")[1:]:
+        if isinstance(found, list):
+            found = {str(at): item for at, item in enumerate(found)}
+        if not isinstance(found, dict):
+            return None
+        found = found.get(step.replace("~1", "/").replace("~0", "~"))
+    return found
+
+
+def _as_list(claim: Any) -> list[Any]:
+    if isinstance(claim, list):
+        return claim
+    return [] if claim is None else [claim]
+
+
+def _as_string(name: str, claim: Any) -> str:
+    match claim:
+        case str():
+            return claim
+        case bool():
+            return str(claim).lower()
+        case int() | float():
+            return str(int(claim))
+        case _:
+            raise PermissionDeniedError(
+                f"the claim {go_quote(name)} cannot be converted to a string: map a list with"
+                " ListClaimMappings, and a part of an object with a JSON pointer"
+            )

@@ -1,0 +1,115 @@
+"""Logins, auth methods and binding rules. Each datacenter has its own, so writes obey `?dc=`."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from msgspec.structs import replace
+
+from proconsul.domain.acl import requests as r
+from proconsul.domain.acl import types as t
+from proconsul.domain.errors import AclNotFoundError
+from proconsul.domain.json_decode import decode_json
+from proconsul.domain.json_view import json_view
+from proconsul.interfaces.http.acl.endpoints import call_acl, decoded, refused
+from proconsul.interfaces.http.api import HttpApi
+from proconsul.interfaces.http.errors import decode_errors
+from proconsul.interfaces.http.json_body import Rows
+from proconsul.interfaces.http.options import query_options
+from proconsul.interfaces.http.query import ApiRequest
+from proconsul.net.http import Response
+from proconsul.rpc import methods
+
+
+async def login(api: HttpApi, req: ApiRequest) -> Response:
+    """POST /v1/acl/login"""
+    with decode_errors("Bad request: Failed to decode request body"):
+        auth = await api.decode(partial(decode_json, type_=r.ACLLoginParams), req.request.body)
+    request = r.ACLLoginRequest(datacenter=api.datacenter(req), auth=auth)
+    return api.json(req, json_view(await api.agent.rpc(methods.ACL_LOGIN, request)))
+
+
+async def logout(api: HttpApi, req: ApiRequest) -> Response:
+    """POST /v1/acl/logout"""
+    if not api.token(req):
+        raise AclNotFoundError
+    await api.agent.rpc(methods.ACL_LOGOUT, r.ACLLogoutRequest(**_options(api, req)))
+    return api.json(req, True)
+
+
+async def rules(api: HttpApi, req: ApiRequest) -> Response:
+    """GET /v1/acl/binding-rules"""
+    request = r.ACLBindingRuleListRequest(
+        auth_method=req.first("authmethod"), **query_options(req, api.config)
+    )
+    out = await call_acl(api, methods.ACL_BINDING_RULE_LIST, request)
+    return api.json(req, Rows(out.binding_rules or (), json_view), api.meta(out))
+
+
+async def rule(api: HttpApi, req: ApiRequest) -> Response:
+    """/v1/acl/binding-rule/:id"""
+    if req.request.method == "PUT":
+        return await set_rule(api, req)
+    if not req.rest:
+        raise refused("Missing binding rule ID")
+    if req.request.method == "DELETE":
+        gone = r.ACLBindingRuleDeleteRequest(binding_rule_id=req.rest, **_options(api, req))
+        await api.agent.rpc(methods.ACL_BINDING_RULE_DELETE, gone)
+        return api.json(req, True)
+    options = query_options(req, api.config)
+    request = r.ACLBindingRuleGetRequest(binding_rule_id=req.rest, **options)
+    out = await call_acl(api, methods.ACL_BINDING_RULE_READ, request)
+    if out.binding_rule is None:
+        return Response(404)
+    return api.json(req, json_view(out.binding_rule), api.meta(out))
+
+
+async def auth_methods(api: HttpApi, req: ApiRequest) -> Response:
+    """GET /v1/acl/auth-methods"""
+    request = r.ACLAuthMethodListRequest(**query_options(req, api.config))
+    out = await call_acl(api, methods.ACL_AUTH_METHOD_LIST, request)
+    rows = [json_view(row) for row in out.auth_methods or ()]
+    return api.json(req, rows, api.meta(out))
+
+
+async def auth_method(api: HttpApi, req: ApiRequest) -> Response:
+    """/v1/acl/auth-method/:name"""
+    if req.request.method == "PUT":
+        return await set_auth_method(api, req)
+    if not req.rest:
+        raise refused("Missing auth method name")
+    if req.request.method == "DELETE":
+        gone = r.ACLAuthMethodDeleteRequest(auth_method_name=req.rest, **_options(api, req))
+        await api.agent.rpc(methods.ACL_AUTH_METHOD_DELETE, gone)
+        return api.json(req, True)
+    options = query_options(req, api.config)
+    request = r.ACLAuthMethodGetRequest(auth_method_name=req.rest, **options)
+    out = await call_acl(api, methods.ACL_AUTH_METHOD_READ, request)
+    if out.auth_method is None:
+        return Response(404)
+    return api.json(req, json_view(out.auth_method), api.meta(out))
+
+
+async def set_rule(api: HttpApi, req: ApiRequest) -> Response:
+    """PUT /v1/acl/binding-rule, with an ID for an update"""
+    row = await decoded(api, partial(decode_json, type_=t.ACLBindingRule), req, "BindingRule")
+    if row.id not in ("", req.rest):
+        raise refused("BindingRule ID in URL and payload do not match")
+    request = r.ACLBindingRuleSetRequest(
+        binding_rule=replace(row, id=req.rest), **_options(api, req)
+    )
+    return api.json(req, json_view(await api.agent.rpc(methods.ACL_BINDING_RULE_SET, request)))
+
+
+async def set_auth_method(api: HttpApi, req: ApiRequest) -> Response:
+    """PUT /v1/acl/auth-method, with or without a name"""
+    row = await decoded(api, partial(decode_json, type_=t.ACLAuthMethod), req, "AuthMethod")
+    if req.rest and row.name not in ("", req.rest):
+        raise refused("AuthMethod Name in URL and payload do not match")
+    row = replace(row, name=row.name or req.rest)
+    request = r.ACLAuthMethodSetRequest(auth_method=row, **_options(api, req))
+    return api.json(req, json_view(await api.agent.rpc(methods.ACL_AUTH_METHOD_SET, request)))
+
+
+def _options(api: HttpApi, req: ApiRequest) -> dict[str, str]:
+    return {"datacenter": api.datacenter(req), "token": api.token(req)}

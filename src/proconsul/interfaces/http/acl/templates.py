@@ -1,0 +1,57 @@
+"""Shows the templated policies. They are built in, so the agent answers by itself."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from proconsul.domain.acl import types as t
+from proconsul.domain.acl.templates import TEMPLATES, find_template, render_template
+from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.json_decode import decode_json
+from proconsul.domain.json_view import json_view
+from proconsul.interfaces.http.acl.endpoints import decoded, refused
+from proconsul.interfaces.http.api import HttpApi
+from proconsul.interfaces.http.query import ApiRequest
+from proconsul.net.http import Response
+
+
+async def templates(api: HttpApi, req: ApiRequest) -> Response:
+    """GET /v1/acl/templated-policies"""
+    await _require_acl_read(api, req)
+    return api.json(req, {name: _view(name) for name in TEMPLATES})
+
+
+async def template(api: HttpApi, req: ApiRequest) -> Response:
+    """GET /v1/acl/templated-policy/name/:name"""
+    await _require_acl_read(api, req)
+    try:
+        return api.json(req, _view(req.rest))
+    except DomainError as error:
+        raise refused(str(error)) from None
+
+
+async def preview(api: HttpApi, req: ApiRequest) -> Response:
+    """POST /v1/acl/templated-policy/preview/:name"""
+    await _require_acl_read(api, req)
+    read = partial(decode_json, type_=t.ACLTemplateVariables)
+    variables = await decoded(api, read, req, "Variables") if req.request.body else None
+    try:
+        policy = render_template(t.ACLTemplatedPolicy(req.rest, variables))
+    except DomainError as error:
+        raise refused(str(error)) from None
+    return api.json(req, json_view(policy.hashed()))
+
+
+async def _require_acl_read(api: HttpApi, req: ApiRequest) -> None:
+    if not (await api.agent.access.authorizer(api.token(req))).acl_read():
+        raise PermissionDeniedError
+
+
+def _view(name: str) -> dict[str, str]:
+    found = find_template(name)
+    return {
+        "TemplateName": name,
+        "Schema": found.schema,
+        "Template": found.rules,
+        "Description": found.description,
+    }

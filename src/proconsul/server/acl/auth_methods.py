@@ -1,0 +1,143 @@
+"""`ACL.AuthMethod*`. Auth methods belong to one datacenter, and are not replicated."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from proconsul.domain.acl import requests as r
+from proconsul.domain.acl import types as t
+from proconsul.domain.errors import (
+    DomainError,
+)
+from proconsul.domain.messages import MessageType
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.scheduler import run_steps
+from proconsul.server.acl.filtering import require
+from proconsul.server.acl.replication import BATCH_DELETES_MAX
+from proconsul.server.acl.system import AclSystem
+from proconsul.server.reads import RequestError, read
+from proconsul.state.table import AUTH_METHODS
+from proconsul.util.goduration import format_duration_ns
+
+
+class AuthMethods:
+    def __init__(self, system: AclSystem) -> None:
+        self._system, self._context, self._rows = system, system.context, system.rows
+
+    async def read(self, request: r.ACLAuthMethodGetRequest, call: Call) -> r.ACLAuthMethodResponse:
+        require(call.authorizer.acl_read())
+        return await read(
+            self._context,
+            request,
+            lambda: self._rows.by_name(AUTH_METHODS, request.auth_method_name),
+            lambda found: {"auth_method": found},
+            r.ACLAuthMethodResponse,
+        )
+
+    async def list(
+        self, request: r.ACLAuthMethodListRequest, call: Call
+    ) -> r.ACLAuthMethodListResponse:
+        require(call.authorizer.acl_read())
+        return await self._system.listed(
+            request,
+            lambda: self._rows.all(AUTH_METHODS),
+            lambda rows: {
+                "auth_methods": [t.stub_of(row, t.ACLAuthMethodListStub) for row in rows] or None
+            },
+            r.ACLAuthMethodListResponse,
+        )
+
+    async def set(self, request: r.ACLAuthMethodSetRequest, call: Call) -> t.ACLAuthMethod:
+        require(call.authorizer.acl_write())
+        method = self._checked(request.auth_method)
+        try:
+            await (await self._system.validators.build(method)).probe()
+        except DomainError as error:
+            raise RequestError(f"Invalid Auth Method: {error}") from None
+        # The issuer may have taken seconds, in which the token or the method may have changed.
+        require((await self._system.resolver.resolve(request.token)).acl_write())
+        await self._store(self._checked(method))
+        return self._rows.by_name(AUTH_METHODS, method.name).value or method
+
+    async def _store(self, method: t.ACLAuthMethod) -> None:
+        command = r.ACLAuthMethodBatchSetRequest([method])
+        await self._context.apply(MessageType.ACL_AUTH_METHOD_SET, command)
+
+    def _checked(self, method: t.ACLAuthMethod) -> t.ACLAuthMethod:
+        """Validates all but the configuration, and fills in what an update cannot change."""
+        if not method.name:
+            raise RequestError("Invalid Auth Method: no Name is set")
+        if not t.AUTH_METHOD_NAME.fullmatch(method.name):
+            raise RequestError(
+                "Invalid Auth Method: invalid Name. Only alphanumeric characters, '-' and '_' are allowed"
+            )
+        self._check_token_settings(method)
+        existing = self._rows.by_name(AUTH_METHODS, method.name).value or method
+        if method.type not in ("", existing.type):
+            raise RequestError("the Type field of an Auth Method is immutable")
+        # Tokens refer to the name in its exact spelling, and must be found when the method is deleted.
+        return replace(method, name=existing.name, type=existing.type)
+
+    def _check_token_settings(self, method: t.ACLAuthMethod) -> None:
+        settings, ttl_ns = self._system.settings, method.max_token_ttl_ns
+        shortest, longest = (
+            int(settings.token_life_s_min * 1e9),
+            int(settings.token_life_s_max * 1e9),
+        )
+        if ttl_ns and not shortest <= ttl_ns <= longest:
+            word, limit = ("less", shortest) if ttl_ns < shortest else ("more", longest)
+            raise RequestError(
+                f"MaxTokenTTL {format_duration_ns(ttl_ns)} cannot be {word} than {format_duration_ns(limit)}"
+            )
+        if method.token_locality not in ("", "local", "global"):
+            raise RequestError(
+                "Invalid Auth Method: TokenLocality should be one of 'local' or 'global'"
+            )
+        if method.is_global and not self._system.is_primary:
+            raise RequestError(
+                "Invalid Auth Method: TokenLocality 'global' can only be used in the primary datacenter"
+            )
+
+    async def delete(self, request: r.ACLAuthMethodDeleteRequest, call: Call) -> bool:
+        require(call.authorizer.acl_write())
+        method = self._rows.by_name(AUTH_METHODS, request.auth_method_name).value
+        if method is None:
+            return False
+        if self._system.is_primary:
+            await self._revoke_other_locality(method)
+        elif method.is_global:
+            await self._revoke_in_new_primary(method, request.token)
+        command = r.ACLAuthMethodBatchDeleteRequest([method.name])
+        await self._context.apply(MessageType.ACL_AUTH_METHOD_DELETE, command)
+        return True
+
+    async def _revoke_other_locality(self, method: t.ACLAuthMethod) -> None:
+        """Deletes the tokens from before a change of `TokenLocality`, which Consul's command leaves."""
+        query = self._rows.tokens(
+            local=method.is_global, global_=not method.is_global, method=method.name
+        )
+        ids = [token.accessor_id for token in (await run_steps(query)).value]
+        for start in range(0, len(ids), BATCH_DELETES_MAX):
+            command = r.ACLTokenBatchDeleteRequest(ids[start : start + BATCH_DELETES_MAX])
+            await self._context.apply(MessageType.ACL_TOKEN_DELETE, command)
+
+    async def _revoke_in_new_primary(self, method: t.ACLAuthMethod, secret: str) -> None:
+        """Deletes the global tokens that the method issued while this datacenter was the primary."""
+        query = self._rows.tokens(local=False, global_=True, method=method.name)
+        for token in (await run_steps(query)).value:
+            if token.created_ns < self._context.roles.current.latest.at_ns:
+                request = r.ACLTokenDeleteRequest(token=secret, token_id=token.accessor_id)
+                await self._system.ask_primary(methods.ACL_TOKEN_DELETE, request)
+        # Later tokens are from the new primary's method of the same name, and our copies must stay.
+        await self._store(replace(method, token_locality="local"))
+
+
+def endpoints(system: AclSystem) -> list[Endpoint]:
+    handlers, prepare = AuthMethods(system), system.to_logins
+    return [
+        Endpoint(methods.ACL_AUTH_METHOD_READ, Cost.POINT, handlers.read, prepare),
+        Endpoint(methods.ACL_AUTH_METHOD_LIST, Cost.ROWS, handlers.list, prepare),
+        Endpoint(methods.ACL_AUTH_METHOD_SET, Cost.WRITE, handlers.set, prepare),
+        Endpoint(methods.ACL_AUTH_METHOD_DELETE, Cost.WRITE, handlers.delete, prepare),
+    ]

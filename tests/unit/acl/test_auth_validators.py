@@ -1,0 +1,231 @@
+"""Validators against hostile tokens, and against issuers that rotate keys, fail or lie."""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+import json
+import time
+from typing import Any
+
+import jwt
+import pytest
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from issuer_support import DISCOVERY, Issuer, public_pem, serving_issuer
+from jwt.utils import base64url_encode
+from promotion_support import on_a_loop
+
+from proconsul.acl.auth import keys, kubernetes
+from proconsul.acl.auth.validators import Validator, build_validator
+from proconsul.domain.acl.claims import MappedClaims
+from proconsul.domain.acl.types import ACLAuthMethod
+from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.net.http import json_client
+from proconsul.runtime.clients import BusyError
+
+ISSUER, STRANGER, NOW = Issuer(), Issuer(), int(time.time())
+CLAIMS = ISSUER.claims()
+
+
+@pytest.fixture(autouse=True)
+def no_pause_between_fetches(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(keys, "FETCH_INTERVAL_S", 0)
+
+
+def validator(config: dict[str, Any], kind: str = "jwt") -> Validator:
+    return build_validator(
+        ACLAuthMethod("m", kind, config=config), lambda _, work: asyncio.create_task(work)
+    )
+
+
+def verify(token: str, **settings: Any) -> Any:
+    return asyncio.run(validator(ISSUER.config() | settings).verify(token, NOW)).fields
+
+
+def signed(**changes: Any) -> str:
+    return ISSUER.sign(**CLAIMS | changes)
+
+
+def forged(header: Any, signature: bytes | None = None) -> str:
+    """Without a signature, the public key serves as the secret of an HMAC."""
+    message = b".".join(base64url_encode(json.dumps(part).encode()) for part in (header, CLAIMS))
+    mac = hmac.digest(public_pem(ISSUER.key).encode(), message, "sha256")
+    return (message + b"." + base64url_encode(mac if signature is None else signature)).decode()
+
+
+HOSTILE = {
+    "not a signed JWT": [
+        "", "a.b", "a.b.c.d.e", "\udc80.a.b", forged([]), signed(pad="x" * 40_000),
+        forged({"alg": "ES256", "kid": []}), forged({"alg": "ES256", "crit": ["x"], "x": 1}),
+        base64url_encode(b"[" * 20_000).decode() + ".e30.",
+    ],
+    "algorithm": [
+        forged({"alg": "HS256"}), forged({}),
+        *(forged({"alg": name}, b"") for name in ("none", "nOnE", "es256", ["ES256"], {}, None)),
+    ],
+    "no known key": [
+        STRANGER.sign(), forged({"alg": "ES256"}, b""), forged({"alg": "ES256"}, bytes(64)),
+        forged({"alg": "RS256"}), forged({"alg": "ES384"}, bytes(96)),
+        jwt.encode(CLAIMS, STRANGER.key, "ES256", {"jwk": STRANGER.jwk, "jku": "http://127.0.0.1:1"}),
+        signed(sub="root").rpartition(".")[0] + "." + signed().rpartition(".")[2],
+    ],
+    "not a JSON object": [
+        signed(exp=float("nan")), signed(exp=float("inf")), signed(sub="\udc80"),
+        *(jwt.api_jws.encode(text, ISSUER.key, "ES256") for text in (b"[]", b'{"a":' + b"[" * 20_000)),
+    ],
+    "audience": [signed(aud=aud) for aud in (None, [], "consul2", "Consul", {"consul": 1}, [["consul"]])],
+    "issuer": [signed(iss=iss) for iss in (None, "https://issuer", [ISSUER.url])],
+    "expired": [signed(exp=NOW - 60), signed(exp=0), signed(exp=None, iat=NOW - 210)],
+    "not valid yet": [signed(nbf=NOW + 61), signed(iat=NOW + 61), signed(iat=None, exp=NOW + 211)],
+    "not a time": [signed(exp="9999999999"), signed(nbf=True), signed(exp=1e300)],
+    "no expiration": [signed(exp=None, iat=None)],
+    "cannot be converted": [signed(sub=["a"]), signed(groups={"root": 1}), signed(groups=[None])],
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("reason", HOSTILE)
+def test_hostile_tokens_are_refused(reason: str) -> None:
+    for token in HOSTILE[reason]:
+        with pytest.raises(PermissionDeniedError, match=reason):
+            verify(token, BoundIssuer=ISSUER.url)
+
+
+def test_leeways_and_audiences_are_settings() -> None:
+    verify(signed(exp=NOW - 59, aud=["other", "consul"]) + "\n")
+    verify(signed(exp=None, iat=NOW - 3000), ExpirationLeeway="1h")
+    verify(signed(iat=None), NotBeforeLeeway=3600e9)
+    with pytest.raises(PermissionDeniedError, match="expired"):
+        verify(signed(exp=NOW - 1), ClockSkewLeeway=-1)
+    with pytest.raises(PermissionDeniedError, match="set BoundAudiences"):
+        verify(signed(), BoundAudiences=None)
+
+
+def test_all_kinds_of_keys_work_but_only_with_the_supported_algorithms() -> None:
+    private: dict[str, Any] = dict.fromkeys(
+        ("RS256", "PS512"), rsa.generate_private_key(65537, 2048)
+    )
+    private["ES384"] = ec.generate_private_key(ec.SECP384R1())
+    private["EdDSA"] = ed25519.Ed25519PrivateKey.generate()
+    public = [public_pem(key) for key in private.values()]
+    for name, key in private.items():
+        verify(token := jwt.encode(CLAIMS, key, name), JWTValidationPubKeys=public)
+        with pytest.raises(PermissionDeniedError, match="must be one of RS512"):
+            verify(token, JWTValidationPubKeys=public, JWTSupportedAlgs=["RS512"])
+
+
+def test_claims_are_found_by_name_or_pointer() -> None:
+    mappings = {"/a/b~1c/1": "deep", "flag": "flag", "/a/x/y": "missing"}
+    token = signed(a={"b/c": [0, 7]}, flag=False, groups=["x", "", 2])
+    assert verify(token, ClaimMappings=mappings) == MappedClaims(
+        {"deep": "7", "flag": "false"}, {"groups": ["x", "2"]}
+    )
+
+
+def test_invalid_settings_are_named() -> None:
+    weak = public_pem(rsa.generate_private_key(65537, 1024))
+    for message, settings in {
+        "exactly one of": {"JWKSURL": "https://a"},
+        "invalid keys: BoundAudience": {"BoundAudience": "a"},
+        "algorithm: HS256": {"JWTSupportedAlgs": ["HS256"]},
+        "2048 bits": {"JWTValidationPubKeys": [weak]},
+        "multiple mappings": {"ClaimMappings": {"a": "x", "b": "x"}},
+        "JWKSCACert": {"JWTValidationPubKeys": None, "JWKSURL": "https://a", "JWKSCACert": "x"},
+    }.items():
+        with pytest.raises(DomainError, match=message):
+            validator(ISSUER.config() | settings)
+
+
+@on_a_loop
+async def test_new_keys_work_immediately_and_withdrawn_ones_expire(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with serving_issuer() as issuer:
+        issuer.documents["/keys"]["keys"] += [
+            {"kty": "oct", "k": "YQ"},
+            {"kty": "RSA"},
+            {"alg": []},
+        ]
+        issuer.documents["/old"] = b"HTTP/1.1 302 Found\r\nLocation: /keys\r\n\r\n"
+        remote = validator(issuer.config(JWKSURL=f"{issuer.url}/old"))
+        for _ in range(3):
+            await remote.verify(issuer.sign(), time.time())
+        assert len(issuer.requests) == 2
+        monkeypatch.setattr(keys, "KEYS_TTL_S", 0)
+        issuer.rotate()
+        await remote.verify(token := issuer.sign(), time.time())
+        issuer.rotate()
+        with pytest.raises(PermissionDeniedError, match="no known key"):
+            await remote.verify(token, time.time())
+
+
+@on_a_loop
+async def test_forged_tokens_neither_flood_the_issuer_nor_delay_valid_ones(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(keys, "FETCH_INTERVAL_S", 600)
+    monkeypatch.setattr(keys, "WAITING_MAX", 4)
+    async with serving_issuer() as issuer:
+        remote = validator(issuer.config(JWKSURL=f"{issuer.url}/keys"))
+        await remote.probe()
+        with pytest.raises(BusyError):
+            await asyncio.gather(*(remote.verify(STRANGER.sign(), NOW) for _ in range(5)))
+        await remote.verify(issuer.sign(), time.time())
+        assert len(issuer.requests) == 1
+
+
+@on_a_loop
+async def test_discovery_binds_the_issuer_and_reports_its_faults(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with serving_issuer() as issuer:
+        remote = validator(issuer.config(OIDCDiscoveryURL=issuer.url))
+        await remote.verify(issuer.sign(), time.time())
+        for changes in ({"iss": "other"}, {"iss": ""}, {"iss": None}, {"exp": None}):
+            with pytest.raises(PermissionDeniedError):
+                await remote.verify(issuer.sign(**changes), time.time())
+        for path, document, message in (
+            ("/keys", {"keys": [issuer.jwk | {"use": "enc"}]}, "publishes no"),
+            ("/keys", {"keys": [issuer.jwk] * 257}, "more than 256"),
+            ("/keys", b"HTTP/1.1 200 OK\r\n\r\n<html>", "malformed"),
+            ("/keys", b"HTTP/1.1 302 Found\r\nLocation: /keys\r\n\r\n", "status 302"),
+            (
+                DISCOVERY,
+                {"issuer": issuer.url, "jwks_uri": "file:///etc/passwd"},
+                "must begin with",
+            ),
+            (DISCOVERY, {"issuer": "https://other", "jwks_uri": ""}, "calls itself"),
+        ):
+            issuer.documents[path] = document
+            with pytest.raises(DomainError, match=message):
+                await remote.probe()
+        monkeypatch.setattr(json_client, "TIMEOUT_S", 0.1)
+        issuer.responsive.clear()
+        with pytest.raises(DomainError, match="no response within"):
+            await remote.probe()
+
+
+def test_tls_is_never_downgraded() -> None:
+    with pytest.raises(ValueError, match="must not lead"):
+        json_client.split_url("http://a/keys", referrer="https://a")
+
+
+@on_a_loop
+async def test_kubernetes_must_confirm_a_service_account(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(kubernetes, "trusting", lambda _: None)
+    reviews, user = "/apis/authentication.k8s.io/v1/tokenreviews", "system:serviceaccount:shop:web"
+    async with serving_issuer() as api:
+        remote = validator(
+            {"Host": api.url, "CACert": "x", "ServiceAccountJWT": signed()}, "kubernetes"
+        )
+        api.documents["/api/v1/namespaces/shop/serviceaccounts/web"] = {"metadata": {}}
+        api.documents[reviews] = {"status": {"authenticated": True, "user": {"username": user}}}
+        assert (await remote.verify(signed(), NOW)).variables["serviceaccount.name"] == "web"
+        for is_valid, name in ((False, user), (True, "admin"), (True, f"{user}/../web")):
+            api.documents[reviews] = {
+                "status": {"authenticated": is_valid, "user": {"username": name}}
+            }
+            with pytest.raises(PermissionDeniedError):
+                await remote.verify(signed(), NOW)
+        api.documents[reviews] = b"HTTP/1.1 307 Moved\r\nLocation: /elsewhere\r\n\r\n"
+        with pytest.raises(DomainError, match="status 307"):
+            await remote.verify(signed(), NOW)

@@ -1,0 +1,185 @@
+"""Logins on real servers: what rules grant, where tokens are valid, and how they end."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Any
+
+import pytest
+from issuer_support import Issuer, serving_issuer
+from promotion_support import Federation, federation, on_a_loop
+
+from proconsul.domain.acl import requests as r
+from proconsul.domain.acl import types as t
+from proconsul.domain.acl.enforce import ACLAuthorizationRequest
+from proconsul.net.http import json_client
+from proconsul.rpc import methods
+from proconsul.testing.waiting import until
+from proconsul.util.errors import ProconsulError
+
+ISSUER = Issuer()
+HOUR_NS = 3600 * 10**9
+
+
+async def set_method(world: Federation, dc: str, name: str = "m", **fields: Any) -> None:
+    method = t.ACLAuthMethod(name, **{"type": "jwt", "config": ISSUER.config(), **fields})
+    await world.rpc(dc, methods.ACL_AUTH_METHOD_SET, auth_method=method)
+
+
+async def bind(
+    world: Federation, dc: str, kind: str = "service", name: str = "${value.name}", **fields: Any
+) -> None:
+    rule = t.ACLBindingRule(bind_type=kind, bind_name=name, **{"auth_method": "m", **fields})
+    await world.rpc(dc, methods.ACL_BINDING_RULE_SET, binding_rule=rule)
+
+
+async def login(
+    world: Federation, dc: str, method: str = "m", issuer: Issuer = ISSUER, **claims: Any
+) -> t.ACLToken:
+    auth = r.ACLLoginParams(method, issuer.sign(**claims), {"pod": "a"})
+    return await world.rpc(dc, methods.ACL_LOGIN, token="", auth=auth)
+
+
+async def allows(world: Federation, dc: str, token: t.ACLToken, *access: str) -> bool:
+    requests = [ACLAuthorizationRequest(*access)]
+    return (await world.rpc(dc, methods.ACL_AUTHORIZE, token=token.secret_id, requests=requests))[
+        0
+    ].allow
+
+
+def holders(world: Federation, token: t.ACLToken) -> set[str]:
+    servers = world.servers.items()
+    return {dc for dc, server in servers if server.store.acl.token_by_secret(token.secret_id).value}
+
+
+@on_a_loop
+async def test_rules_of_all_types_grant_what_their_selectors_match(tmp_path: Path) -> None:
+    async with federation(tmp_path, 1) as world:
+        await set_method(world, "dc1", max_token_ttl_ns=HOUR_NS)
+        await bind(world, "dc1", "role", "team-${ value.team }")
+        with pytest.raises(ProconsulError, match="Permission denied: no binding rule"):
+            await login(world, "dc1", team="a")
+        await world.rpc("dc1", methods.ACL_ROLE_SET, role=t.ACLRole(name="team-a"))
+        await bind(world, "dc1", selector='"team" not in value', auth_method="M")
+        await bind(world, "dc1", "node", selector="value.team == a")
+        await bind(world, "dc1", "policy", "global-management", selector="root in list.groups")
+        variables = t.ACLTemplateVariables("${value.name}-db")
+        await bind(world, "dc1", "templated-policy", "builtin/service", bind_vars=variables)
+
+        plain = await login(world, "dc1", sub="Web", groups="rooted")
+        assert plain.service_identities == [t.ACLServiceIdentity("web")]
+        assert (plain.policies, plain.roles, plain.node_identities) == (None, None, None)
+        assert (plain.local, plain.expires_ns) == (True, plain.created_ns + HOUR_NS)
+        assert plain.description == 'token created via login: {"pod":"a"}'
+        assert await allows(world, "dc1", plain, "service", "web-db", "write")
+        assert not await allows(world, "dc1", plain, "service", "db", "write")
+        root = await login(world, "dc1", team="a", groups=["root"])
+        assert [link.name for link in root.policies + root.roles] == ["global-management", "team-a"]
+        assert root.node_identities == [t.ACLNodeIdentity("web", "dc1")]
+        for name in ('a" {} acl = "write', "web\n", "*", "${value.team}", "\u212aafka", None):
+            with pytest.raises(ProconsulError, match="Permission denied: binding rule"):
+                await login(world, "dc1", sub=name)
+
+        await world.rpc("dc1", methods.ACL_LOGOUT, token=plain.secret_id)
+        assert not holders(world, plain)
+        with pytest.raises(ProconsulError, match="wasn't created via login"):
+            await world.rpc("dc1", methods.ACL_LOGOUT)
+        await set_method(world, "dc1", "M", token_locality="global")
+        later = await login(world, "dc1")
+        await world.rpc("dc1", methods.ACL_AUTH_METHOD_DELETE, auth_method_name="M")
+        assert not holders(world, root) | holders(world, later)
+
+
+@on_a_loop
+async def test_mistakes_in_methods_and_rules_are_refused_by_name(tmp_path: Path) -> None:
+    async with federation(tmp_path, 1) as world:
+        await set_method(world, "dc1")
+        for write, fields, message in (
+            (set_method, {"name": "a b"}, "invalid Name"),
+            (set_method, {"type": "kubernetes"}, "immutable"),
+            (set_method, {"name": "n", "type": "aws-iam"}, '"aws-iam" is not supported'),
+            (set_method, {"max_token_ttl_ns": 1}, "cannot be less than 1m0s"),
+            (set_method, {"token_locality": "near"}, "TokenLocality"),
+            (set_method, {"config": {"JWKSURL": "http://127.0.0.1:1"}}, "error checking JWKSURL"),
+            (bind, {"auth_method": "n"}, "cannot find auth method"),
+            (bind, {"selector": "serviceaccount.name == a"}, "Selector is invalid"),
+            (bind, {"kind": "user"}, "unknown BindType"),
+            (bind, {"name": "${value.nam}"}, "variables are: value.name, value.team"),
+            (bind, {"name": "${value.name"}, "invalid BindName"),
+            (bind, {"bind_vars": t.ACLTemplateVariables("a")}, "BindVars can only"),
+            (bind, {"kind": "templated-policy", "name": "builtin/node"}, "name is required"),
+        ):
+            with pytest.raises(ProconsulError, match=message):
+                await write(world, "dc1", **fields)
+        for method in (
+            methods.ACL_AUTH_METHOD_SET,
+            methods.ACL_AUTH_METHOD_DELETE,
+            methods.ACL_BINDING_RULE_SET,
+            methods.ACL_BINDING_RULE_DELETE,
+        ):
+            with pytest.raises(ProconsulError, match="Permission denied"):
+                await world.rpc("dc1", method, token="")
+
+        world.servers["dc1"].context.has_consul_servers = lambda: True
+        dns = [t.ACLTemplatedPolicy("builtin/dns")]
+        for refused in (
+            bind(world, "dc1", "policy"),
+            world.rpc("dc1", methods.ACL_TOKEN_SET, acl_token=t.ACLToken(templated_policies=dns)),
+            world.rpc(
+                "dc1", methods.ACL_ROLE_SET, role=t.ACLRole(name="r", templated_policies=dns)
+            ),
+        ):
+            with pytest.raises(ProconsulError, match="server of Consul"):
+                await refused
+
+
+@on_a_loop
+async def test_the_locality_of_tokens_follows_the_primary(tmp_path: Path) -> None:
+    async with federation(tmp_path) as world:
+        with pytest.raises(ProconsulError, match="only be used in the primary"):
+            await set_method(world, "dc2", token_locality="global")
+        for dc, locality in (("dc1", "global"), ("dc2", "local")):
+            await set_method(world, dc, token_locality=locality)
+            await bind(world, dc, "templated-policy", "builtin/dns")
+        local, brief, old = [await login(world, dc) for dc in ("dc2", "dc1", "dc1")]
+        await world.rpc("dc2", methods.ACL_LOGOUT, token=brief.secret_id)
+        await until(lambda: "dc2" in holders(world, old) and not holders(world, brief))
+        assert holders(world, local) == {"dc2"}
+        assert await allows(world, "dc2", old, "query", "any", "read")
+
+        await world.promote("dc2")
+        await world.agree_on("dc2")
+        with pytest.raises(
+            ProconsulError, match="no longer the primary datacenter: create it in dc2"
+        ):
+            await login(world, "dc1")
+        await set_method(world, "dc2", token_locality="global")
+        new = await login(world, "dc2")
+        await until(lambda: "dc1" in holders(world, new))
+        await world.rpc("dc1", methods.ACL_AUTH_METHOD_DELETE, auth_method_name="m")
+        assert holders(world, new) == {"dc1", "dc2"}
+        await until(lambda: not holders(world, old))
+
+
+@on_a_loop
+async def test_an_issuer_that_hangs_delays_only_its_own_logins(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(json_client, "TIMEOUT_S", 600)
+    async with federation(tmp_path) as world, serving_issuer() as slow, serving_issuer() as quick:
+        for name, issuer in (("slow", slow), ("quick", quick)):
+            await set_method(world, "dc1", name, config=issuer.config(JWKSURL=f"{issuer.url}/keys"))
+            await bind(world, "dc1", auth_method=name)
+        slow.responsive.clear()
+        waiting = [asyncio.create_task(login(world, "dc1", "slow", slow)) for _ in range(80)]
+        await until(lambda: len(slow.requests) > 1)
+        await login(world, "dc1", "quick", quick)
+        await world.promote("dc2")
+        await world.agree_on("dc2")
+        await set_method(world, "dc1", "slow")
+        assert not any(task.done() for task in waiting)
+        assert len(slow.requests) == 2
+        slow.responsive.set()
+        for outcome in await asyncio.gather(*waiting, return_exceptions=True):
+            assert "was changed during the login" in str(outcome)
