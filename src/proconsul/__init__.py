@@ -5,5 +5,9 @@ VERSION = "0.1.0"
 
 __version__ = VERSION
 
-CONSUL_VERSION = "1.8.7"
-"""The Consul release whose behaviour and wire formats this one answers for; peers see it in tags."""
+CONSUL_VERSION = "1.22.0"
+"""The release of Consul whose API this is. Programs such as Nomad choose their behaviour by it."""
+
+WIRE_VERSION = "1.8.7"
+"""The release of Consul that agents announce in gossip. Its servers enable new kinds of log entries once all
+servers announce a version that can apply them, so this must not follow `CONSUL_VERSION`."""

@@ -94,7 +94,8 @@ def test_what_differs_on_purpose(agent: str, tmp_path: Path) -> None:
     """docs/divergence.md has the reasons."""
     os.chdir(_ROOT)
     said, says = (done[1].decode().splitlines() for done in _both(["version"], agent))
-    assert [line for line in said if "proconsul" not in line] == says
+    assert said[0] == "Consul v1.22.0"
+    assert said[2:] == says[1:]
     assert len(said) == len(says) + 1
 
     for command in (["kv"], ["kv", "get", "-h"]):

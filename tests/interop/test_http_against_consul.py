@@ -31,6 +31,7 @@ from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Request, Response
 from proconsul.rpc.table import Method
 from proconsul.testing.ports import free_port
+from proconsul.testing.trees import as_of_1_8
 
 pytestmark = pytest.mark.peer
 Reply = tuple[int, dict[str, str], bytes]
@@ -245,7 +246,7 @@ def test_reads_of_the_same_state(consul: Consul, target: str) -> None:
         # Consul collects tags in a map: their order changes from one response to the next.
         assert sorted(mine[2]) == sorted(theirs[2])
         mine, theirs = mine[:2], theirs[:2]
-    assert mine == theirs
+    assert as_of_1_8(mine, theirs) == theirs
 
 
 @pytest.mark.parametrize(("method", "target"), METHODS_TO_TRY)

@@ -18,7 +18,7 @@ import pytest
 from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
 from parity_steps import GROUPS, NOBODY, Step
 
-from proconsul.testing.trees import differences
+from proconsul.testing.trees import as_of_1_8, differences
 
 pytestmark = needs_consul
 
@@ -190,6 +190,7 @@ def sides(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Side, Side
         "node_name": "vm",
         "acl": acl,
         "connect": {"enabled": True},
+        "enable_central_service_config": True,
         "session_ttl_min": "10s",
         "disable_coordinates": True,  # the first ones come at a random moment
         "node_id": "0" * 8 + "-0000-0000-0000-" + "1" * 12,
@@ -227,6 +228,7 @@ def test_both_answer_alike(sides: tuple[Side, Side], group: str) -> None:
         if real is BROKEN_OFF:  # it panicked
             assert mine[0] >= 400, f"{name}: {mine}"
             continue
+        mine = as_of_1_8(mine, real)
         unlike = [line for line in differences(list(mine), list(real)) if not excused(name, line)]
         if unlike:
             found.append(f"{name[:160]} token={step.token}: " + "\n    ".join(unlike))

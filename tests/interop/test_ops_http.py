@@ -46,7 +46,7 @@ REQUESTS: tuple[tuple[str, str, Any], ...] = (
             [kv("set", "b", Value=None)], [kv("get", "b")], [kv("get-tree", "")],
             [kv("bogus", "a")], [kv("set", "")], [kv("set", "c", Value="!!")],
             [kv("cas", "a", Value="eA==", Index=0)], [kv("check-index", "a", Index=1)],
-            [kv("check-not-exists", "zz")], [kv("set", "d", Bogus=1)], [kv("get", "a")] * 65,
+            [kv("check-not-exists", "zz")], [kv("set", "d", Bogus=1)], [kv("get", "a")] * 64,
             [kv("set", "big", Value="A" * 600_000)], [node("set", Node="t1", Address="10.0.0.1")],
             [node("get", Node="t1")], [node("get", Node="t9")], [node("set", Node="")],
             [node("set", Node="q", ID="bad", Address="1.1.1.1")],

@@ -7,7 +7,7 @@ import platform
 from collections.abc import Mapping
 from typing import Any
 
-from proconsul import CONSUL_VERSION
+from proconsul import CONSUL_VERSION, VERSION
 from proconsul.agent.config import AgentSettings
 from proconsul.agent.coordinates import coordinate_view
 from proconsul.gossip.pool import GossipPool
@@ -27,6 +27,7 @@ def self_view(
             "Revision": "",
             "Server": settings.is_server,
             "Version": CONSUL_VERSION,
+            "ProconsulVersion": VERSION,
         },
         "DebugConfig": {**settings.shown, "GRPCTLSPort": settings.grpc_tls_port},
         "Coord": coordinate_view(lan),

@@ -6,7 +6,6 @@ import ssl
 from collections.abc import Callable
 from pathlib import Path
 
-from proconsul import CONSUL_VERSION
 from proconsul.acl.settings import AclSettings
 from proconsul.agent.cache import CacheOptions
 from proconsul.agent.checks.probes import AgentTls
@@ -38,7 +37,6 @@ def identity(config: AgentConfig) -> Identity:
         datacenter=config.datacenter,
         primary_datacenter=config.primary_datacenter,
         domain=config.domain,
-        build=CONSUL_VERSION,
         acls_enabled=config.acl.enabled,
     )
 

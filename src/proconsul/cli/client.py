@@ -18,6 +18,7 @@ from urllib.parse import quote, urlencode
 from proconsul.cli.errors import CommandError, error_prefix, os_reason
 from proconsul.config.goflags import Parsed, parse_bool
 from proconsul.util.defaults import HTTP_PORT
+from proconsul.util.unsupported import PARTITIONS
 
 if TYPE_CHECKING:
     import ssl
@@ -72,6 +73,8 @@ def settings_from(parsed: Parsed) -> ConnectionSettings:
             return str(parsed.given[flag])
         return next((env[v] for v in variables if env.get(v)), "")
 
+    if (partition := pick("partition", "CONSUL_PARTITION")) not in {"", "default"}:
+        raise CommandError(f'Invalid partition "{partition}": {PARTITIONS}')
     address = pick("http-addr", "PROCONSUL_HTTP_ADDR", "PROCONSUL", "CONSUL_HTTP_ADDR")
     scheme = "https" if _env_bool("CONSUL_HTTP_SSL", False) else "http"
     prefix, separator, rest = (address or DEFAULT_ADDRESS).partition("://")
@@ -203,7 +206,7 @@ class Client:
         merged = dict(query or {})
         if self.settings.datacenter:
             merged["dc"] = self.settings.datacenter
-        if self.settings.namespace:
+        if self.settings.namespace not in {"", "default"}:
             merged["ns"] = self.settings.namespace
         return merged
 

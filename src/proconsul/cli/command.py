@@ -85,6 +85,7 @@ CLIENT_FLAGS: tuple[Flag, ...] = (
         "tls-server-name", "Name to expect in the agent's certificate. Also set by"
         " CONSUL_TLS_SERVER_NAME.",
     ),
+    string_flag("partition", 'Only "default": others need Consul Enterprise. Also set by CONSUL_PARTITION.'),
 )  # fmt: skip
 """The flags for the connection to the agent."""
 
@@ -96,7 +97,7 @@ SERVER_FLAGS: tuple[Flag, ...] = (
 
 API_FLAGS = (*CLIENT_FLAGS, *SERVER_FLAGS)
 NAMESPACE_FLAG = string_flag(
-    "namespace", "A feature of Consul Enterprise. The value is sent unchanged."
+    "namespace", 'Only "default": others need Consul Enterprise. Also set by CONSUL_NAMESPACE.'
 )
 NAMESPACED_FLAGS = (*API_FLAGS, NAMESPACE_FLAG)
 

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from proconsul.cli.client import ApiError, Client
-from proconsul.cli.command import API_FLAGS, Command, columnize, connect, err, out, pairs
+from proconsul.cli.command import NAMESPACED_FLAGS, Command, columnize, connect, err, out, pairs
 from proconsul.cli.errors import CommandError, error_prefix, file_errors
 from proconsul.config.goflags import Parsed, bool_flag, strings_flag
 
@@ -236,7 +236,7 @@ Usage: proconsul intention create [options] -file FILE...
         bool_flag("file", "The arguments are files with intentions as JSON."),
         bool_flag("replace", "Replace an intention between the same services."),
         strings_flag("meta", "Metadata as key=value. May be repeated."),
-        *API_FLAGS,
+        *NAMESPACED_FLAGS,
     ),
 )
 
@@ -249,7 +249,7 @@ Usage: proconsul intention get [options] ID
 
       $ proconsul intention get web db""",
     run=_get,
-    flags=API_FLAGS,
+    flags=NAMESPACED_FLAGS,
 )
 
 LIST = Command(
@@ -261,7 +261,7 @@ Usage: proconsul intention list [options]
 
       $ proconsul intention list""",
     run=_list,
-    flags=API_FLAGS,
+    flags=NAMESPACED_FLAGS,
 )
 
 MATCH = Command(
@@ -277,7 +277,7 @@ Usage: proconsul intention match [options] SRC|DST
     flags=(
         bool_flag("source", "The service is the source."),
         bool_flag("destination", "The service is the destination (default)."),
-        *API_FLAGS,
+        *NAMESPACED_FLAGS,
     ),
 )
 
@@ -290,7 +290,7 @@ Usage: proconsul intention check [options] SRC DST
 
       $ proconsul intention check web db""",
     run=_check,
-    flags=API_FLAGS,
+    flags=NAMESPACED_FLAGS,
 )
 
 DELETE = Command(
@@ -302,5 +302,5 @@ Usage: proconsul intention delete [options] ID
 
       $ proconsul intention delete web db""",
     run=_delete,
-    flags=API_FLAGS,
+    flags=NAMESPACED_FLAGS,
 )

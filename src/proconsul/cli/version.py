@@ -18,7 +18,7 @@ def run(parsed: Parsed) -> int:
         out(json.dumps({**fields, "Proconsul": VERSION}, indent=4))
     elif parsed["format"] == "pretty":
         out(f"Consul v{CONSUL_VERSION}")
-        out(f"proconsul v{VERSION}, which behaves as this version of Consul")
+        out(f"proconsul v{VERSION}, which has the API of this version of Consul")
         out(
             "Protocol 2 spoken by default, understands 2 to 3 (agent will automatically use"
             " protocol >2 when speaking to compatible agents)\n"
@@ -32,7 +32,7 @@ COMMAND = Command(
     usage="""
 Usage: proconsul version [options]
 
-  Prints the version, and the version of Consul whose behaviour it has.
+  Prints the version, and the version of Consul whose API it has.
 
       $ proconsul version
       $ proconsul version -format=json""",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from proconsul import WIRE_VERSION
 from proconsul.util import defaults
 
 
@@ -16,7 +17,7 @@ class Identity(Struct):
     primary_datacenter: str
     """The only field that changes: a promotion overrides the configuration (ADR 22). Do not copy it."""
     domain: str = defaults.DOMAIN
-    build: str = "1.8.7"
+    build: str = WIRE_VERSION
     acls_enabled: bool = False
 
     @property

@@ -171,7 +171,7 @@ class Builder:
                 self._m.origin("config_entries.bootstrap"),
                 self._warnings,
             ),
-            central_service_config=get("enable_central_service_config", False),
+            central_service_config=get("enable_central_service_config"),
         )
 
     def _service(self, tree: Tree) -> dict[str, Any]:

@@ -12,6 +12,7 @@ from typing import Any
 from proconsul.config.errors import SettingError
 from proconsul.config.schema import CHECK, CHECK_ALIASES, ListOf, MapOf, Spec, ValueKind
 from proconsul.util.goduration import parse_duration
+from proconsul.util.unsupported import asks_nothing, explain_field
 
 Tree = dict[str, Any]
 
@@ -41,7 +42,8 @@ def _unknown_keys(
         name = _normalized(key, schema)
         spec = schema.get(name)
         if spec is None:
-            yield path + key, name, schema
+            if not asks_nothing(key, value):
+                yield path + key, name, schema
         elif isinstance(spec, ListOf):
             for i, item in enumerate(value if isinstance(value, list) else [value]):
                 yield from _unknown_keys(item, spec.section, f"{path}{name}[{i}].")
@@ -61,7 +63,7 @@ def _section(raw: Mapping[str, Any], schema: Mapping[str, Any], source: str, pat
     out: Tree = {}
     for key, value in raw.items():
         name = _normalized(key, schema)
-        if value is None:
+        if value is None or name not in schema:
             continue
         out[name] = _value(value, schema[name], source, path + name)
     return out
@@ -75,6 +77,8 @@ def _unknown(
     close = difflib.get_close_matches(name, schema, n=1, cutoff=0.75)
     parent = path[: len(path) - len(path.rpartition(".")[2])]
     remedy = f"Did you mean {parent + close[0]!r}?" if close else "Remove it"
+    if reason := explain_field(name):
+        remedy = f"Remove it. {reason}"
     if others:
         remedy += f". Invalid too: {', '.join(others)}"
     return SettingError(f"invalid config key {path}", key=path, source=source, remedy=remedy)

@@ -40,6 +40,7 @@ def default_source() -> ConfigSource:
         "disable_remote_exec": True,
         "domain": f"{defaults.DOMAIN}.",
         "federation_state_prune_interval": defaults.FEDERATION_PRUNE_S,
+        "enable_central_service_config": True,
         "encrypt_verify_incoming": True,
         "encrypt_verify_outgoing": True,
         "log_level": "INFO",

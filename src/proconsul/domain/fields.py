@@ -51,7 +51,8 @@ class Tag(Flag):
     SIDECAR_INHERITS = auto()
     """A sidecar without a value of its own takes that of its service."""
     AFTER_CONSUL_1_8 = auto()
-    """Files in the data directory omit the default value, because Consul 1.8 refuses the field."""
+    """Consul 1.8 lacks the field. Files in the data directory omit its default value, and a leader refuses
+    other values while such a server is in Raft (`domain.later_use`)."""
 
 
 class ToJson(NamedTuple):

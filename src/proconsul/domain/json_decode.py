@@ -38,9 +38,11 @@ from proconsul.domain.golang.parse import (
     is_unset,
     parse_json,
     type_mismatch,
+    unknown_field,
     with_floats,
 )
 from proconsul.util.goduration import parse_duration_ns
+from proconsul.util.unsupported import names_other_tenant
 
 T = TypeVar("T")
 _Field = tuple[str, Any, str, type | None]
@@ -83,10 +85,10 @@ def decode_struct(value: Any, type_: type[T], where: str = "") -> T:
     kwargs: dict[str, Any] = {}
     for key, item in value.items():
         found = fields.get(key.lower())
-        if found is None:
+        if found is None or names_other_tenant(key, item):
             if key.lower() in _IGNORED.get(type_, ()) or is_unset(key, item):
                 continue
-            raise GoDecodeError(f'json: unknown field "{key}"')
+            raise unknown_field(key)
         name, annotation, shown, plain_type = found
         kind: object = type(item)
         if kind is plain_type and (kind is not int or 0 <= item < 1 << _INT_BITS):
@@ -210,7 +212,7 @@ def decode_service_definition(value: Any) -> ServiceDefinition:
         if found is None:
             if is_unset(key, item):
                 continue
-            raise GoDecodeError(f'json: unknown field "{key}"')
+            raise unknown_field(key)
         if item is None:
             continue
         name, annotation = found

@@ -17,15 +17,10 @@ WITHOUT_EFFECT = {
 """Fields that can be ignored, with the consequence."""
 
 UNSUPPORTED = {
-    "namespace": "Remove it: namespaces are a feature of Consul Enterprise",
-    "partition": "Remove it: partitions are a feature of Consul Enterprise",
     "socket_path": "Give an address and a port",
     "proxy.mode": "Name each upstream with a local_bind_port",
     "proxy.mutual_tls_mode": "Remove it: the proxy takes mutual TLS only",
     "proxy.local_service_socket_path": "Give local_service_address and local_service_port",
-    "proxy.envoy_extensions": "Remove it, or write Envoy's own configuration into proxy.config",
-    "proxy.upstreams.destination_peer": "Use datacenter: datacenters are connected by WAN federation",
-    "proxy.upstreams.destination_partition": "Remove it: there is one partition",
     "proxy.upstreams.local_bind_socket_path": "Give a local_bind_port",
     "proxy.upstreams.local_bind_socket_mode": "Give a local_bind_port",
 }

@@ -10,7 +10,7 @@ from proconsul.domain.kv import DirEntry
 from proconsul.domain.options import QueryMeta, QueryOptions, WriteRequest
 from proconsul.domain.session import Session
 
-TXN_OPS_MAX = 64
+TXN_OPS_MAX = 128
 _KV_WRITES = frozenset({"set", "delete", "delete-cas", "delete-tree", "cas", "lock", "unlock"})
 
 

@@ -52,7 +52,7 @@ class TreeResult(NamedTuple):
     """The result of `get-tree`, as the keys were when the operation read them.
 
     They are looked up only if somebody wants them: servers apply transactions whose results nobody
-    waits for, and one may ask for the whole store 64 times.
+    waits for, and one may ask for the whole store 128 times.
     """
 
     rows: SortedRows[DirEntry]

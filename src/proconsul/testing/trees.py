@@ -2,7 +2,55 @@
 
 from __future__ import annotations
 
+import json
+from collections.abc import Iterator
+from functools import cache
+from importlib import import_module
 from typing import Any
+
+from proconsul.domain.base import GoStruct
+from proconsul.domain.fields import Tag, tagged
+
+_LATER_IN_VIEWS = frozenset({"Interval", "Timeout", "ExposedPort"})
+"""Later fields that handlers add to their responses, and that no struct declares as such."""
+
+
+def as_of_1_8(ours: Any, theirs: Any) -> Any:
+    """Returns our response without the fields that Consul gained after 1.8, where `theirs` lacks them.
+
+    Both are decoded JSON, or its text. Text comes back as `theirs` if such fields are the only difference in
+    values and order, and otherwise unchanged.
+    """
+    if ours == theirs or type(ours) is not type(theirs):
+        return ours
+    if isinstance(ours, dict):
+        return {
+            key: as_of_1_8(value, theirs.get(key))
+            for key, value in ours.items()
+            if key in theirs or key not in _later_names()
+        }
+    if isinstance(ours, list | tuple) and len(ours) == len(theirs):
+        return type(ours)(map(as_of_1_8, ours, theirs))
+    try:
+        whole, wanted = json.loads(ours), json.loads(theirs)
+    except (TypeError, ValueError):
+        return ours
+    reduced = as_of_1_8(whole, wanted)
+    return theirs if reduced != whole and json.dumps(reduced) == json.dumps(wanted) else ours
+
+
+@cache
+def _later_names() -> frozenset[str]:
+    import_module("proconsul.rpc.methods")  # defines the structs of all responses
+    return _LATER_IN_VIEWS.union(_tagged_names(GoStruct))
+
+
+def _tagged_names(base: type) -> Iterator[str]:
+    structs: list[type] = base.__subclasses__()
+    for struct in structs:
+        if struct.__module__.startswith("proconsul.domain"):
+            yield from (field.encode_name for field in tagged(struct, Tag.AFTER_CONSUL_1_8))
+            yield from _tagged_names(struct)
 
 
 def differences(ours: Any, theirs: Any, where: str = "") -> list[str]:

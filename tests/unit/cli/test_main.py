@@ -86,7 +86,7 @@ def test_unknown_command(capsys: Output) -> None:
     assert main([]) == 127
     assert "Available commands are:" in capsys.readouterr().err
     assert main(["--version"]) == 0
-    assert capsys.readouterr().out.startswith("Consul v1.8.7\n")
+    assert capsys.readouterr().out.startswith("Consul v1.22.0\n")
 
 
 def test_the_package_runs_as_a_module_and_knows_its_version() -> None:

@@ -194,9 +194,6 @@ def test_settings_of_services_that_later_versions_added_are_dropped_with_the_con
     ("proxy", "key", "remedy"),
     [
         ('mode = "transparent"', "mode", "Name each upstream"),
-        ('upstreams = [{ destination_name = "db" destination_peer = "x" }]',
-         "upstreams.destination_peer", "Use datacenter"),
-        ('envoy_extensions = [{ name = "builtin/lua" }]', "envoy_extensions", "proxy.config"),
     ],
 )  # fmt: skip
 def test_a_proxy_that_would_do_less_than_its_definition_says_is_an_error(

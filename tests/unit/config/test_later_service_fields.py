@@ -39,5 +39,5 @@ def test_the_default_partition_and_namespace_are_nothing_special() -> None:
 
 
 def test_a_partition_of_ones_own_is_refused() -> None:
-    with pytest.raises(ConfigError, match="partition is not supported"):
+    with pytest.raises(ConfigError, match="Partitions are a Consul Enterprise"):
         _loaded('service { name = "web" partition = "team-a" }')

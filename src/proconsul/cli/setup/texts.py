@@ -100,7 +100,6 @@ acl {{
   enable_token_replication = true
 }}
 
-enable_central_service_config = true
 connect {{
   enabled = true
   enable_mesh_gateway_wan_federation = {_hcl(machine.is_server)}

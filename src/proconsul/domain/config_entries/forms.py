@@ -8,11 +8,14 @@ from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.entry import ConfigEntryError
 from proconsul.domain.definitions import multierror
 from proconsul.domain.golang.weak_decode import kind_name, weak_decode
+from proconsul.util import unsupported
 
 
 def make(kind: str, name: str) -> c.ConfigEntry:
     """Returns an empty entry. Raises `ConfigEntryError` for an unknown kind."""
     type_ = c.ENTRY_TYPES.get(kind)
+    if reason := unsupported.KINDS.get(kind):
+        raise ConfigEntryError(f"invalid config entry kind: {kind} - {reason}")
     if type_ is None:
         raise ConfigEntryError(f"invalid config entry kind: {kind}")
     return type_(name=name)
@@ -33,16 +36,14 @@ def from_map(raw: Any) -> c.ConfigEntry:
     if not isinstance(kind, str):
         raise ConfigEntryError("Kind value in payload is not a string")
     entry, unused = weak_decode(raw, type(make(kind, "")))
-    problems = [
-        f'invalid config key "{key}"'
-        + (
-            ", namespaces are a consul enterprise feature"
-            if key.lower().endswith("namespace")
-            else ""
-        )
-        for key in unused
-        if key not in {"CreateIndex", "ModifyIndex"}
-    ]
+    problems = [_invalid_key(key) for key in unused if key not in {"CreateIndex", "ModifyIndex"}]
     if problems:
         raise ConfigEntryError(multierror(problems))
     return entry
+
+
+def _invalid_key(path: str) -> str:
+    reason = unsupported.explain_field(path.rpartition(".")[2])
+    if reason in {unsupported.NAMESPACES, unsupported.PARTITIONS}:
+        reason = reason.lower()  # as in Consul
+    return f'invalid config key "{path}"' + (reason and f", {reason}")

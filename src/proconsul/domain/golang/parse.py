@@ -14,6 +14,7 @@ import msgspec
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
 from proconsul.util.nesting import MAP_VALUES_MIN, VALUES_MAX, nesting_of
+from proconsul.util.unsupported import asks_nothing, explain_field
 
 T = TypeVar("T")
 
@@ -67,7 +68,9 @@ def parse_fields(body: bytes, go_type: str, **fields: Any) -> list[Any]:
     """
     for name, item in parse_as(body, dict, go_type).items():
         if (default := fields.get(name.lower())) is None:
-            raise GoDecodeError(f"json: unknown field {go_quote(name)}")
+            if asks_nothing(name, item):
+                continue
+            raise unknown_field(name)
         if type(item) is type(default):
             fields[name.lower()] = item
         elif item is not None:
@@ -106,11 +109,17 @@ def _refuse(rest: str) -> NoReturn:
 
 
 def is_unset(key: str, value: Any) -> bool:
-    """Returns True if a Go program wrote this field only because it writes all fields of a struct.
+    """Returns True if an unknown field can be dropped, because it asks for nothing.
 
-    Go's encoder writes names that begin with a capital letter.
+    Go programs write all fields of a struct, with names that begin with a capital letter.
     """
-    return not value and key[:1].isupper()
+    return (not value and key[:1].isupper()) or asks_nothing(key, value)
+
+
+def unknown_field(key: str) -> GoDecodeError:
+    """Returns Go's error for a field that a struct lacks, with the missing feature if there is one."""
+    reason = explain_field(key)
+    return GoDecodeError(f"json: unknown field {go_quote(key)}{reason and f' - {reason}'}")
 
 
 def with_floats(value: Any) -> Any:

@@ -18,6 +18,7 @@ from proconsul.domain.fields import RAFT_INDEXES, Tag, declared_fields
 from proconsul.domain.golang.parse import is_unset
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goduration import parse_duration_ns
+from proconsul.util.unsupported import names_other_tenant
 
 T = TypeVar("T", bound=GoStruct)
 
@@ -87,7 +88,7 @@ def _struct(path: str, value: Any, type_: type, out: Decoded, depth: int) -> Any
     kwargs: dict[str, Any] = {}
     for key, item in value.items():
         found = fields.get(key.lower())
-        if found is None:
+        if found is None or names_other_tenant(key, item):
             if not is_unset(key, item) and len(out.unused) < REPORTED_MAX:
                 out.unused.append(f"{path}.{_shown(key)}" if path else _shown(key))
             continue

@@ -11,7 +11,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
-from proconsul import CONSUL_VERSION
+from proconsul import CONSUL_VERSION, VERSION
 from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.interfaces.http import views
@@ -57,7 +57,7 @@ async def version(api: HttpApi, req: ApiRequest) -> Response:
     if not authorizer.agent_read(api.config.node_name):
         raise PermissionDeniedError
     view = {"SHA": "", "BuildDate": UNKNOWN_DATE, "HumanVersion": CONSUL_VERSION, "FIPS": ""}
-    return api.json(req, view)
+    return api.json(req, view | {"ProconsulVersion": VERSION})
 
 
 async def members(api: HttpApi, req: ApiRequest) -> Response:

@@ -35,7 +35,7 @@ from proconsul.interfaces.http import views
 from proconsul.interfaces.http.agent import set_maintenance
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.catalog import decode_body
-from proconsul.interfaces.http.errors import HttpError, bad_request, undecodable
+from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.json_body import Rows, lists_as_rows
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.responses import JSON_HEAD
@@ -98,7 +98,7 @@ async def register_service(api: HttpApi, req: ApiRequest) -> Response:
     try:
         definition, idle = await api.decode(_definition, req.request.body)
     except GoDecodeError as error:
-        raise bad_request(f"Request decode failed: {undecodable(error)}") from None
+        raise bad_request(f"Request decode failed: {error}") from None
     if idle:
         log.warning(
             "fields of a registration have no effect: service=%s: %s",

@@ -30,7 +30,6 @@ from proconsul.interfaces.http.cross_origin import READS_WITH_EFFECTS, refuse_cr
 from proconsul.interfaces.http.errors import HttpError, method_not_allowed, translate
 from proconsul.interfaces.http.json_body import count_rows, encode_json, is_lazy
 from proconsul.interfaces.http.options import (
-    WITHOUT_NAMESPACES,
     consistency_of,
     default_token,
     refuse_other_places,
@@ -368,8 +367,7 @@ class HttpApi:
         req = ApiRequest(request, path, path[len(route.pattern) :], params)
         acls = self.config.acls_enabled
         token = req.token() or default_token(self.config) if acls else ""
-        if route.pattern not in WITHOUT_NAMESPACES:
-            refuse_other_places(req)
+        refuse_other_places(req, route.pattern)
         if token and not self.agent.access.has_been_valid(token):
             token = ""  # otherwise every invented token would count as another client
         set_if_changed(client, caller(request.peer[0], token, acls=acls))

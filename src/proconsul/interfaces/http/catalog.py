@@ -28,7 +28,7 @@ from proconsul.domain.options import (
     ServiceSpecificRequest,
 )
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
-from proconsul.interfaces.http.errors import bad_request, undecodable
+from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import meta_filters, query_options, query_source
 from proconsul.interfaces.http.query import ApiRequest
@@ -68,7 +68,7 @@ async def decode_body(api: HttpApi, req: ApiRequest, type_: type[T]) -> T:
     try:
         return await api.decode(partial(decode_json, type_=type_), req.request.body)
     except GoDecodeError as error:
-        raise bad_request(f"Request decode failed: {undecodable(error)}") from None
+        raise bad_request(f"Request decode failed: {error}") from None
 
 
 def count(api: HttpApi, method: Method, kind: str = "api") -> None:

@@ -19,8 +19,6 @@ from proconsul.runtime.clients import BUSY
 from proconsul.runtime.scheduler import OVER_BUDGET
 from proconsul.util.errors import ProconsulError
 
-NO_NAMESPACES = " - Namespaces are a Consul Enterprise feature"
-
 
 class HttpError(ProconsulError):
     """Ends the request with this status and text."""
@@ -44,15 +42,6 @@ def decode_errors(prefix: str) -> Iterator[None]:
         yield
     except GoDecodeError as error:
         raise bad_request(f"{prefix}: {error}") from None
-
-
-def undecodable(error: Exception) -> str:
-    """Returns Go's text about a body that cannot be decoded.
-
-    If the body names a namespace, the text says why that is refused.
-    """
-    text = str(error)
-    return f"{text}{NO_NAMESPACES}" if text == 'json: unknown field "Namespace"' else text
 
 
 def method_not_allowed(method: str, allowed: Iterable[str]) -> HttpError:

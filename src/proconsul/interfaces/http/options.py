@@ -7,9 +7,10 @@ from typing import Any
 from proconsul.agent.access import TOKEN_CHARS_MAX
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.options import QuerySource
-from proconsul.interfaces.http.errors import NO_NAMESPACES, HttpError, bad_request
+from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.query import LIST_CHARS_MAX, ApiRequest, parse_uint64
 from proconsul.interfaces.http.settings import HttpApiConfig
+from proconsul.util import unsupported
 from proconsul.util.goquote import go_quote
 
 SECOND_NS = 1_000_000_000
@@ -168,28 +169,30 @@ WITHOUT_NAMESPACES = frozenset({
     "/v1/status/leader", "/v1/status/peers", "/v1/snapshot",
 })  # fmt: skip
 """Endpoints about agents and datacenters as a whole, which ignore a namespace."""
-_ELSEWHERE = {
-    "partition": "partitions", "ap": "partitions", "peer": "cluster peerings",
-    "sameness-group": "sameness groups", "sg": "sameness groups",
+_PARAMETERS = {
+    "ns": "namespace", "partition": "partition", "ap": "partition", "peer": "peer",
+    "sameness-group": "sameness_group", "sg": "sameness_group",
 }  # fmt: skip
-"""Parameters of later clients that name a place outside this datacenter."""
+"""Parameters that name a place outside this datacenter, with the fields that mean the same."""
 
 
-def refuse_other_places(req: ApiRequest) -> None:
-    """Raises `HttpError` if a request names a namespace, a partition or a peer.
+def refuse_other_places(req: ApiRequest, pattern: str) -> None:
+    """Raises `HttpError` if a request names a peer, or a namespace or partition other than the default.
 
     None of them exists here, so the request would read or write something that the client does not
-    mean.
+    mean. A read of all namespaces or partitions (`*`) reads the only one.
     """
-    if req.params:
-        for name, places in _ELSEWHERE.items():
-            if req.first(name) not in {"", "default"}:
-                text = f'Bad request: Invalid query parameter: "{name}" - there are no {places}'
-                raise HttpError(400, text)
-    if req.request.header(b"x-consul-namespace"):
-        given = 'header: "X-Consul-Namespace"'
-    elif req.params and req.first("ns"):
-        given = 'query parameter: "ns"'
-    else:
-        return
-    raise HttpError(400, f"Bad request: Invalid {given}{NO_NAMESPACES}")
+    given = []
+    if value := req.request.header(b"x-consul-namespace"):
+        given.append(('header: "X-Consul-Namespace"', "namespace", value))
+    if value := req.request.header(b"x-consul-partition"):
+        given.append(('header: "X-Consul-Partition"', "partition", value))
+    for name in req.params:
+        if field := _PARAMETERS.get(name):
+            given += [(f'query parameter: "{name}"', field, value) for value in req.params[name]]
+    for source, field, value in given:
+        if field == "namespace" and pattern in WITHOUT_NAMESPACES:
+            continue
+        reads_all = value == "*" and req.request.method == "GET"
+        if not unsupported.asks_nothing(field, "default" if reads_all else value):
+            raise bad_request(f"Bad request: Invalid {source} - {unsupported.explain_field(field)}")

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from proconsul.agent.cache_types import PREPARED_QUERY
 from proconsul.domain import prepared_query as q
 from proconsul.domain.errors import QUERY_NOT_FOUND
-from proconsul.domain.golang.parse import parse_json
+from proconsul.domain.golang.parse import is_unset, parse_json, unknown_field
 from proconsul.domain.json_decode import decode_struct
 from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest, QuerySource
@@ -79,8 +79,8 @@ async def _apply(api: HttpApi, req: ApiRequest, op: str, query: q.PreparedQuery)
 def _with_datacenters(query: Any) -> Any:
     """Returns the query with `Datacenters` in place of the failover `Targets` of later clients.
 
-    Clients since Consul 1.14 may write datacenters as targets. Targets that name a peer or a
-    partition are kept, and refused as an unknown field.
+    Clients since Consul 1.14 may write datacenters as targets. Raises `GoDecodeError` for a target that
+    names a peer or a partition.
     """
     try:
         service, failover = query["Service"], query["Service"]["Failover"]
@@ -88,7 +88,10 @@ def _with_datacenters(query: Any) -> Any:
             return query
         datacenters = []
         for target in failover["Targets"]:
-            if not target["Datacenter"] or sum(map(bool, target.values())) > 1:
+            for key, value in target.items():
+                if key != "Datacenter" and not is_unset(key, value):
+                    raise unknown_field(key)
+            if not target["Datacenter"]:
                 return query
             datacenters.append(target["Datacenter"])
     except (KeyError, TypeError, AttributeError):  # it has none, or is refused when it is decoded

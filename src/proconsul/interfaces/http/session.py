@@ -33,6 +33,7 @@ from proconsul.interfaces.http.query import ApiRequest
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method, QueryT
+from proconsul.util.unsupported import explain_field
 
 LOCK_DELAY_NS = 15_000_000_000
 _LOW_DELAY = 1000
@@ -97,7 +98,7 @@ def _merge(session: Session, body: bytes) -> Session:
     with decode_errors("Request decode failed"):
         value = parse_json(body)
         if isinstance(value, dict):
-            value = {k: v for k, v in value.items() if k.lower() in _NAMES}
+            value = {k: v for k, v in value.items() if k.lower() in _NAMES or explain_field(k)}
         given = decode_struct(value, Session)
     names = {k.lower() for k, v in (value or {}).items() if v is not None}
     changes = {

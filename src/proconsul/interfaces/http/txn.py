@@ -59,7 +59,6 @@ class KVTxnOp(GoStruct, frozen=True, gc=False):
     flags: Uint64 = 0
     index: Uint64 = 0
     session: str = ""
-    namespace: str = ""
 
 
 class NodeTxnOp(GoStruct, frozen=True, gc=False):

@@ -69,13 +69,15 @@ class Txn:
             outcome = await self._execute(request, prepared)
         if outcome.errors:
             return TxnResponse(None, _numbered(outcome.errors, prepared))
-        allowed = _allowed(outcome.results, call.authorizer, "is done, but ")
+        allowed = _allowed(
+            _for_caller(outcome.results, prepared.values()), call.authorizer, "is done, but "
+        )
         return TxnResponse(await run_steps(allowed))
 
     async def _execute(self, request: TxnRequest, prepared: dict[int, TxnOp]) -> TxnOutcome:
         """Executes the prepared operations. It does not suspend before it proposes them."""
-        ops = list(prepared.values())
-        self._check_trees(ops)
+        self._check_trees(prepared.values())
+        ops = _for_state(prepared.values())
         if not any(map(_changes, ops)):  # anybody may send this, so it must not reach the log
             await self._context.consistent_read()
             return self._context.store.read_transaction(ops)
@@ -124,7 +126,7 @@ class Txn:
         return op
 
     def _check_trees(self, ops: Iterable[TxnOp]) -> None:
-        """Limits the results. Otherwise 64 copies of the whole store could fill the memory."""
+        """Limits the results. Otherwise 128 copies of the whole store could fill the memory."""
         keys = self._context.store.tables.kvs
         trees = [op.kv.dir_ent.key for op in ops if op.kv and op.kv.verb == kv.KV_GET_TREE]
         if len(trees) > 1 and any(
@@ -158,10 +160,10 @@ class Txn:
         if errors:
             return TxnReadResponse(errors=errors, **head)
         self._check_trees(prepared.values())
-        results, errors = self._context.store.read_transaction(list(prepared.values()))
+        results, errors = self._context.store.read_transaction(_for_state(prepared.values()))
         if errors:
             return TxnReadResponse(errors=_numbered(errors, prepared), **head)
-        allowed = _allowed(results, call.authorizer)
+        allowed = _allowed(_for_caller(results, prepared.values()), call.authorizer)
         return TxnReadResponse(results=await run_steps(allowed), **head)
 
     def endpoints(self) -> list[Endpoint]:
@@ -171,6 +173,30 @@ class Txn:
             Endpoint(methods.TXN_APPLY, Cost.WRITE, apply),
             Endpoint(methods.TXN_READ, Cost.ROWS, self.read),
         ]
+
+
+def _for_state(ops: Iterable[TxnOp]) -> list[TxnOp]:
+    """Replaces `get-or-empty` by `get-tree`, which does not fail for a missing key either.
+
+    A server of Consul 1.8 would roll back a transaction with the later verb, while the others commit it.
+    """
+    return [
+        TxnOp(kv=replace(op.kv, verb=kv.KV_GET_TREE))
+        if op.kv and op.kv.verb == kv.KV_GET_OR_EMPTY
+        else op
+        for op in ops
+    ]
+
+
+def _for_caller(results: Results, ops: Iterable[TxnOp]) -> Results:
+    """Reduces each tree that was read for a `get-or-empty` to the key itself."""
+    reads = (op.kv for op in ops if op.kv and op.kv.verb in {kv.KV_GET_TREE, kv.KV_GET_OR_EMPTY})
+    reduced = list(results)
+    for at, result in enumerate(results):
+        if isinstance(result, TreeResult) and (read := next(reads)).verb == kv.KV_GET_OR_EMPTY:
+            key = read.dir_ent.key
+            reduced[at] = TxnResult(kv=result.rows.get(key) or kv.DirEntry(key=key))
+    return reduced
 
 
 def _may_be_long(request: TxnRequest) -> bool:

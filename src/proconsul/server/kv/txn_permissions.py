@@ -53,7 +53,7 @@ class TxnPermissions:
 
     def _kv(self, verb: str, key: str) -> bool:
         authorizer = self._authorizer
-        if verb == kv.KV_GET:
+        if verb in {kv.KV_GET, kv.KV_GET_OR_EMPTY}:
             return authorizer.key_read(key)
         if verb == kv.KV_DELETE_TREE:
             require(authorizer.key_write_prefix(key))

@@ -194,7 +194,7 @@ def test_a_partition_or_peer_is_refused_since_the_response_would_be_of_this_data
     api, agent = make()
     answer = get(api, target)
     assert answer.status == 400
-    assert b"there are no " in answer.body
+    assert (b"Cluster peering" if "peer" in target else b"Partitions are") in answer.body
     assert agent.calls == []
 
 

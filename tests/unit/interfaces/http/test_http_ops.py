@@ -235,7 +235,7 @@ def test_reads_spare_the_log_and_writes_do_not() -> None:
         ("{}", 400, "Failed to parse body: json: cannot unmarshal object into Go value of type"),
         ("[", 400, "Failed to parse body: unexpected EOF"),
         ([{"KV": {"Value": "!"}}], 400, "Failed to parse body: illegal base64 data at input byte 0"),
-        ([{}] * 65, 413, "Transaction contains too many operations (65 > 64)"),
+        ([{}] * 129, 413, "Transaction contains too many operations (129 > 128)"),
         ([{"KV": {"Key": "k", "Value": "aGhoaGhoaGhoaGg="}}], 413, 'Value for key "k" is too large'),
         ([{"KV": {"Key": "k" * 4000}}], 413, "too large, max size: 2000 bytes. See https://www"),
     ],

@@ -41,7 +41,7 @@ def test_responses_to_queries_say_that_no_stream_gave_them() -> None:
 def test_the_version_is_that_of_consuls_api() -> None:
     shown = json.loads(get(make()[0], "/v1/agent/version").body)
     assert shown["HumanVersion"] == CONSUL_VERSION
-    assert set(shown) == {"HumanVersion", "SHA", "BuildDate", "FIPS"}
+    assert set(shown) == {"HumanVersion", "SHA", "BuildDate", "FIPS", "ProconsulVersion"}
     assert get(make()[0], "/v1/agent/version?token=nobody").status == 403
 
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from endpoint_support import ServerInMemory, may, only_ok, registration
+from msgspec import convert
 from msgspec.structs import replace
 
 from proconsul.acl.settings import AclSettings
@@ -20,6 +21,7 @@ from proconsul.domain import intention as ixn
 from proconsul.domain import mesh_requests as m
 from proconsul.domain import options as o
 from proconsul.domain.config_entries.forms import from_map
+from proconsul.domain.config_entries.kinds import ServiceRouterConfigEntry
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.discovery_chain.graph import ChainError
 from proconsul.domain.errors import DomainError, PermissionDeniedError
@@ -57,8 +59,9 @@ class MeshServerInMemory(ServerInMemory):
             ]
         )
 
-    def write(self, raw: dict[str, Any], op: str = "upsert") -> Any:
-        return self.call(methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest(op, "dc1", from_map(raw)))
+    def write(self, raw: Any, op: str = "upsert") -> Any:
+        entry = from_map(raw) if isinstance(raw, dict) else raw
+        return self.call(methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest(op, "dc1", entry))
 
     def create(self, source: str, to: str, action: str = "allow") -> str:
         one = ixn.Intention(source_name=source, destination_name=to, action=action)
@@ -285,9 +288,12 @@ _FAR = {"Kind": "service-resolver", "Name": "far",
 ALL_BUT_DB = may('service_prefix "" { policy = "write" } service "db" { policy = "deny" }')
 
 
-def _router(to: str) -> dict[str, Any]:
+def _router(to: str) -> Any:
+    """Only a client agent of Consul 1.8 passes such namespaces on."""
     routes = [{"Destination": {"Service": to, "Namespace": f"n{number}"}} for number in range(100)]
-    return {"Kind": "service-router", "Name": "web", "Routes": routes}
+    return convert(
+        {"Kind": "service-router", "Name": "web", "Routes": routes}, ServiceRouterConfigEntry
+    )
 
 
 @pytest.mark.parametrize(

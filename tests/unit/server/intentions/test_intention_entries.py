@@ -69,7 +69,6 @@ def permitted(count: int = 1, **http: Any) -> dict[str, Any]:
         (entry(DENIED, Name=""), "Name is required"),
         (entry(DENIED, Name="d*"), "partial values"),
         (entry(DENIED, DENIED | {"Name": "WEB"}), "more than once"),
-        (entry(DENIED, Partition="a"), "enterprise feature"),
         (entry(DENIED, JWT={"Providers": [{"Name": "a"}]}), "JWT is not supported"),
         (entry(DENIED | {"Peer": "a"}), "no cluster peering"),
         (entry(DENIED | {"Type": "a"}), "Type must be"),

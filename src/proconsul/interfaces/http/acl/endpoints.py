@@ -16,7 +16,7 @@ from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.acl import bodies
 from proconsul.interfaces.http.api import HttpApi
-from proconsul.interfaces.http.errors import HttpError, translate, undecodable
+from proconsul.interfaces.http.errors import HttpError, translate
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
@@ -54,7 +54,7 @@ async def decoded(api: HttpApi, read: Callable[[bytes], R], req: ApiRequest, nou
     try:
         return await api.decode(read, req.request.body)
     except GoDecodeError as error:
-        raise refused(f"{noun} decoding failed: {undecodable(error)}") from None
+        raise refused(f"{noun} decoding failed: {error}") from None
 
 
 async def call_acl(

@@ -1,0 +1,84 @@
+"""The features of Consul that proconsul does not have, and the names by which input asks for them.
+
+Decoders, routes and commands take their errors from here. docs/compatibility.md has a row for each feature.
+"""
+
+from __future__ import annotations
+
+
+def enterprise(features: str) -> str:
+    """Returns the error for a feature of Consul Enterprise, whose name is a plural."""
+    return f"{features} are a Consul Enterprise feature"
+
+
+NAMESPACES = enterprise("Namespaces")
+PARTITIONS = enterprise("Partitions")
+SAMENESS_GROUPS = enterprise("Sameness groups")
+PEERING = "Cluster peering is not supported: connect datacenters by WAN federation"
+API_GATEWAY = "The API gateway is not supported: use an ingress gateway"
+ENVOY_EXTENSIONS = (
+    "Envoy extensions are not supported: use the envoy_*_json settings in the proxy's Config"
+)
+RESOURCE_API = "The v2 resource API is not supported: use the catalog and config entries"
+DATAPLANE = (
+    "consul-dataplane and the public gRPC services are not supported: "
+    "run a client agent and `connect envoy`"
+)
+
+KINDS = {
+    "api-gateway": API_GATEWAY,
+    "bound-api-gateway": API_GATEWAY,
+    "http-route": API_GATEWAY,
+    "tcp-route": API_GATEWAY,
+    "inline-certificate": API_GATEWAY,
+    "file-system-certificate": API_GATEWAY,
+    "exported-services": PEERING,
+    "sameness-group": SAMENESS_GROUPS,
+    "control-plane-request-limit": enterprise("Request limits by IP address"),
+}
+"""Kinds of config entries."""
+
+_TENANCY = {
+    "namespace": NAMESPACES,
+    "destinationnamespace": NAMESPACES,
+    "partition": PARTITIONS,
+    "sourcepartition": PARTITIONS,
+    "destinationpartition": PARTITIONS,
+}
+_FIELDS = {
+    **_TENANCY,
+    **dict.fromkeys(("peer", "peername", "sourcepeer", "destinationpeer", "peering"), PEERING),
+    "samenessgroup": SAMENESS_GROUPS,
+    "sourcesamenessgroup": SAMENESS_GROUPS,
+    "namespacerules": NAMESPACES,
+    "envoyextensions": ENVOY_EXTENSIONS,
+    "ratelimits": enterprise("Rate limits of services"),
+    "prioritizebylocality": enterprise("Priorities by locality"),
+    "failoverpolicy": enterprise("Failover policies"),
+    "destinationport": enterprise("Named ports in the mesh"),
+}
+"""Fields of any struct, in lower case and without underscores."""
+
+
+def explain_field(key: str) -> str:
+    """Returns the error for a field that belongs to a missing feature, and "" for other fields."""
+    return _FIELDS.get(key.lower().replace("_", ""), "")
+
+
+def asks_nothing(key: str, value: object) -> bool:
+    """Returns True if a field of a missing feature is empty, or names the only namespace or partition."""
+    reason = explain_field(key)
+    return bool(reason) and (
+        _is_empty(value) or (value == "default" and reason in {NAMESPACES, PARTITIONS})
+    )
+
+
+def names_other_tenant(key: str, value: object) -> bool:
+    """Returns True if a field names a namespace or a partition that does not exist."""
+    return key.lower().replace("_", "") in _TENANCY and value not in (None, "", "default")
+
+
+def _is_empty(value: object) -> bool:
+    if isinstance(value, dict):
+        value = list(value.values())
+    return all(map(_is_empty, value)) if isinstance(value, list) else not value

@@ -1,0 +1,27 @@
+"""The verb `get-or-empty` of transactions."""
+
+from __future__ import annotations
+
+from endpoint_support import ServerInMemory, may
+
+from proconsul.domain.kv import DirEntry
+from proconsul.domain.txn import TxnKVOp, TxnOp, TxnReadRequest, TxnRequest
+from proconsul.rpc import methods
+
+
+def op(verb: str, key: str) -> TxnOp:
+    return TxnOp(kv=TxnKVOp(verb, DirEntry.of(key, b"v")))
+
+
+def test_it_returns_exactly_its_key_as_it_was_at_that_point() -> None:
+    read = op("get-or-empty", "a")
+    ops = [op("set", "ab"), read, op("get-tree", "a"), op("set", "a"), read]
+    results = ServerInMemory().call(methods.TXN_APPLY, TxnRequest(ops=ops)).results
+    found = [(row.kv.key, row.kv.value) for row in results]
+    assert found == [("ab", b""), ("a", b""), ("ab", b"v"), ("a", b""), ("a", b"v")]
+
+
+def test_it_needs_only_the_permission_to_read() -> None:
+    request = TxnReadRequest(ops=[op("get-or-empty", "secret"), op("get-or-empty", "a")])
+    out = ServerInMemory().call(methods.TXN_READ, request, may('key "a" { policy = "read" }'))
+    assert [row.kv for row in out.results] == [DirEntry(key="a")]
