@@ -116,6 +116,10 @@ class TokenResolver:
             self._cache(secret, found, until.deadline)
         return found
 
+    def is_down_policy(self, authorizer: Authorizer) -> bool:
+        """Returns True if `resolve` gave this authorizer because no server could check the token."""
+        return authorizer is self._down
+
     async def roles_of(self, secret: str) -> tuple[ACLToken, list[ACLRole]]:
         """Returns a token and its roles.
 

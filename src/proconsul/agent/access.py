@@ -79,6 +79,11 @@ class Access:
         except DomainError:
             return None
 
+    async def is_unverifiable(self, token: str) -> bool:
+        """Returns True if the token is denied everything because no server can check it."""
+        authorizer = await self.authorizer(token)
+        return self._resolver.is_down_policy(authorizer) and not authorizer.operator_read()
+
     # -- endpoints -------------------------------------------------------------------------
 
     async def require_agent_read(self, token: str) -> None:
@@ -93,8 +98,8 @@ class Access:
         The report is needed most when the primary datacenter is out of reach. Other tokens may be unknown
         then.
         """
-        authorizer = await self.authorizer(token)
-        _require(authorizer.operator_read() or self._tokens.is_agent_master(token))
+        if not self._tokens.is_agent_master(token):
+            await self.require_operator_read(token)
 
     async def require_operator_read(self, token: str) -> Authorizer:
         """Returns the token's permissions. Raises a `PermissionDeniedError` that names the missing rule."""

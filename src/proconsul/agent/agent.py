@@ -37,6 +37,7 @@ from proconsul.agent.tokens import KIND_BY_URL, AgentTokenKind, AgentTokens
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.tags import NEW_LEADER_EVENT
 from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
+from proconsul.domain.errors import PermissionDeniedError
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind, QueryEvent, UserEvent
 from proconsul.gossip.pool import PoolEvent
 from proconsul.runtime.clock import SystemClock
@@ -271,8 +272,29 @@ class Agent:
         own = {**self.local.stats(), **self.registrations.runner.stats()}
         return {"agent": own, **program_stats(), **self.core.stats()}
 
+    async def require_verifiable(self, token: str) -> None:
+        """Raises a `PermissionDeniedError` that says why, if no server can check the token.
+
+        The caller is not authenticated, so it learns the name of the cause, but no nodes or addresses.
+        """
+        if not await self.access.is_unverifiable(token):
+            return
+        identity, cause = self.settings.identity, ""
+        with suppress(ProconsulError):  # only servers make the report
+            rows = (await self.core.federation_status(token))["Datacenters"]
+            cause = "".join(
+                f" ({row['Cause']})" for row in rows if row["Primary"] and "Cause" in row
+            )
+        raise PermissionDeniedError(
+            f"no token can be checked, because the servers of {identity.primary_datacenter} are not "
+            f"reachable{cause}. For the remedy: on a server of {identity.datacenter}, run `proconsul "
+            "federation status -token <recovery token>`. That is `acl.tokens.agent_recovery` in its "
+            "configuration; if it has none, set it to a random secret and restart the agent"
+        )
+
     async def federation_status(self, token: str) -> Mapping[str, Any]:
         """Returns the state of the federation, for JSON. Raises `DefinitionError` on clients."""
+        await self.require_verifiable(token)
         await self.access.require_federation_read(token)
         report = await self.core.federation_status(token)
         return {**report, "Certificates": self.certificates.report()}

@@ -99,3 +99,17 @@ class ServerReport(GoStruct, frozen=True, gc=False):
     """A report in JSON, which is encoded once for all callers. `federation.reports` has the types."""
 
     document: str = ""
+
+
+class ServerClock(GoStruct, frozen=True, gc=False):
+    """The wall clock of the server `node`."""
+
+    node: str = ""
+    unix_s: float = 0.0
+
+
+class DialBackRequest(GoStruct, frozen=True, gc=False):
+    """Asks a server to connect to the caller through the gateways. The response is a cause, or ""."""
+
+    source_datacenter: str = ""
+    source_node: str = ""

@@ -12,9 +12,11 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from envoy.config.listener.v3 import listener_components_pb2
+from envoy.extensions.filters.network.direct_response.v3 import config_pb2 as direct_response_pb2
 from envoy.extensions.filters.network.sni_cluster.v3 import sni_cluster_pb2
 from msgspec import Struct
 
+from proconsul.domain.gateway_banner import BANNER_NODE, Banner
 from proconsul.envoy import clusters, listeners
 from proconsul.envoy.assembly import Assembly, Part
 from proconsul.envoy.endpoints import ClusterEndpoint, Priority
@@ -78,6 +80,7 @@ class MeshGatewaySnapshot:
     connect_timeout_s: float = SERVICE_CONNECT_TIMEOUT_S
     """It applies to calls of services. Calls of servers have their own timeouts."""
     is_dns_logical: bool = False
+    banner: Banner | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,7 +104,12 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
             assembly.add(route.cluster, _cluster, route, snapshot.is_dns_logical)
     _add_services(assembly, snapshot)
     local_names = service_sni("*", snapshot.datacenter, snapshot.trust_domain)
-    assembly.add("the listener", _listeners, snapshot.binds, [*routes.values()], local_names)
+    name = server_sni(snapshot.datacenter, snapshot.domain, BANNER_NODE)
+    is_free = name not in routes and is_valid_sni(name)
+    banner = (name, snapshot.banner.value) if snapshot.banner and is_free else None
+    assembly.add(
+        "the listener", _listeners, snapshot.binds, [*routes.values()], local_names, banner
+    )
     return assembly.finish()
 
 
@@ -156,7 +164,12 @@ def _service_cluster(
         yield from clusters.with_endpoints(cluster, (Priority(endpoints),))
 
 
-def _listeners(binds: Sequence[Bind], routes: Sequence[_Route], local_names: str) -> Part:
+def _listeners(
+    binds: Sequence[Bind],
+    routes: Sequence[_Route],
+    local_names: str,
+    banner: tuple[str, str] | None,
+) -> Part:
     """All local services share one chain, so that the listener stays as it is when they come and go.
 
     It leads to the cluster that has the server name. Unlike in Consul, it takes only names of services, so
@@ -173,6 +186,12 @@ def _listeners(binds: Sequence[Bind], routes: Sequence[_Route], local_names: str
             f"mesh_gateway.{route.cluster}", route.cluster, attempts, for_servers=route.for_servers
         )
         chains.append(_chain(route.cluster, route.server_names, proxy))
+    if banner is not None:
+        name, text = banner
+        response = direct_response_pb2.Config(response={"inline_string": text})
+        chains.append(
+            _chain("banner", [name], listeners.network_filter("direct_response", response))
+        )
     return listeners.gateway_listeners(binds, "mesh_gateway", chains)
 
 

@@ -35,11 +35,16 @@ class WanJoiner:
     """
 
     def __init__(
-        self, wanted: Callable[[], Sequence[str]], join: JoinFunction, changed: Signal
+        self,
+        wanted: Callable[[], Sequence[str]],
+        join: JoinFunction,
+        changed: Signal,
+        errors: dict[str, str] | None = None,
     ) -> None:
+        """`errors` is kept filled with the last error for each datacenter that is still wanted."""
         self._wanted, self._join, self._changed = wanted, join, changed
         self._next: dict[str, tuple[float, float]] = {}
-        self._complaints: dict[str, str] = {}
+        self._complaints = {} if errors is None else errors
 
     async def run(self) -> None:
         """Joins until it is cancelled."""
@@ -47,6 +52,8 @@ class WanJoiner:
         while True:
             wanted = self._wanted()
             self._next = {dc: self._next[dc] for dc in wanted if dc in self._next}
+            for joined in self._complaints.keys() - wanted:
+                del self._complaints[joined]
             for datacenter in wanted:
                 due, delay = self._next.get(datacenter, (0.0, RETRY_S_MIN))
                 if clock() < due:

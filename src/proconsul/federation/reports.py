@@ -28,7 +28,7 @@ class Peer(ReportRecord, frozen=True):
 class Probe(ReportRecord, frozen=True):
     """The outcome of a call to a datacenter, to one server, or through one gateway."""
 
-    reachable: bool
+    reachable: bool = False
     round_trip_ms: float | None = field(default=None, name="RoundTripMS")
     peer: Peer | None = None
     address: str = ""
@@ -40,6 +40,9 @@ class Probe(ReportRecord, frozen=True):
     remedy: str = ""
     needed_name: str = ""
     offered_names: tuple[str, ...] = ()
+    suspects: tuple[str, ...] = ()
+    inbound: bool = False
+    """True for a fault of the route back to the server that reports."""
 
 
 class ServerProbe(Probe, frozen=True):
@@ -55,6 +58,12 @@ class DatacenterProbe(Probe, frozen=True):
     servers: tuple[ServerProbe, ...] = ()
     gateways: tuple[GatewayProbe, ...] = ()
     remote_gateways: tuple[Probe, ...] = ()
+    problems: tuple[Probe, ...] = ()
+    """What stops calls although the servers are reachable."""
+
+    def outbound_faults(self) -> list[Probe]:
+        """Returns what stops calls towards the datacenter."""
+        return [row for row in (self, *self.problems) if not row.reachable and not row.inbound]
 
     @property
     def is_direct(self) -> bool:

@@ -1,14 +1,13 @@
 """The report on the federation from one server: which datacenters are reachable, or which hop fails and why.
 
 The server probes everything at the same time: every server over the route of normal calls, and every
-gateway separately. Most failures behind a gateway look alike, since the connection ends before ServerHello.
-The server then asks the same gateway for a name of its own datacenter, and the other datacenter's gateways
-directly, if it has a route to them. The responses show whether the local gateway is at fault.
+gateway separately. Each gateway is also asked for the banner of the gateway at the far end, and a server
+there is asked to dial back. All of this passes a firewall that is open only between gateways.
 
 The report is the JSON of `GET /v1/internal/federation-status` and of `federation status -json`:
 
     Datacenter, PrimaryDatacenter, Node, Leader
-    Healthy          true if every datacenter is reachable, and replication has no problems
+    Healthy          true if every datacenter is reachable without problems, and replication has none
     Route            how this server reaches the others, in words
     Replication      null in the primary, else Running (only on the leader), LastSuccess, LastFailure,
                      LastError, Remedy, FailuresInARow, RemoteIndex, LagStates, LagIndexes
@@ -16,6 +15,7 @@ The report is the JSON of `GET /v1/internal/federation-status` and of `federatio
     Certificates[]   that this server uses: Use, Subject, ValidUntil, EndsSoon, Remedy
     Datacenters[]    Datacenter, Primary, Local, <outcome>, Leader, AliveServers, FailedServers,
                      FederationState (null or Gateways, UsableGateways, ModifyIndex, PrimaryModifyIndex)
+      Problems[]         that stop calls although it is reachable: a failure, and Inbound
       Servers[]          Node, Address, Status, <outcome>
       Gateways[]         that lead there: Address, Source (configured, replicated or catalog),
                          LastDial (ok, failed or none), <outcome>, and Used, which is false if no gateway
@@ -23,49 +23,41 @@ The report is the JSON of `GET /v1/internal/federation-status` and of `federatio
       RemoteGateways[]   asked directly if a gateway of ours is silent: Address, <outcome>
       UnusableGateways[] registered, but not used: Address, Reason
 
-An <outcome> is Reachable and RoundTripMS. If it failed, it also has Hop, Cause, Reason and Remedy, and for
-certificates NeededName and OfferedNames. A server or gateway that answered has Peer: Address, and for TLS
-ServerName, Names and ALPN. Times are in RFC 3339.
+An <outcome> is Reachable and RoundTripMS. If it failed, it also has Hop, Cause, Reason and Remedy, perhaps
+Suspects, and for certificates NeededName and OfferedNames. A server or gateway that answered has Peer:
+Address, and for TLS ServerName, Names and ALPN. Times are in RFC 3339.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Sequence
-from functools import partial
+from collections.abc import Sequence
 from typing import Any, Protocol
 
 from msgspec import Struct
 
 from proconsul.domain.catalog import CheckServiceNode
 from proconsul.domain.federation import FederationState
+from proconsul.domain.gateway_banner import Banner
 from proconsul.federation.dialer import TlsConnect
 from proconsul.federation.locator import (
-    Gateway,
     GatewayLocator,
-    GatewaySource,
-    addresses,
-    usable,
 )
 from proconsul.federation.replicator import ReplicationStatus
 from proconsul.federation.status_causes import (
     Cause,
-    Failure,
-    denied,
-    is_denial,
     is_silent,
 )
-from proconsul.federation.status_diagnosis import Diagnosis
-from proconsul.federation.status_probe import FederationProber, ProbeOutcome
-from proconsul.federation.status_rows import replication_json, state_json, unusable_json
-from proconsul.rpc.dialer import Destination, Dialer
+from proconsul.federation.status_datacenter import DatacenterStatus
+from proconsul.federation.status_probe import GATEWAYS_MAX, FederationProber
+from proconsul.federation.status_rows import replication_json
+from proconsul.gossip.targets import is_encryption_mismatch
+from proconsul.rpc.dialer import Dialer
 from proconsul.runtime.scope import run_concurrently
-from proconsul.util.address import host_port
 from proconsul.util.defaults import STATUS_S
 
 SERVERS_MAX = 16
-GATEWAYS_MAX = 16
-"""Limits for one datacenter in a report."""
+"""The limit for one datacenter in a report."""
 STRANGERS_MAX = 64
 """How many datacenters without a federation state are probed. Gossip may name thousands of invented ones."""
 
@@ -77,6 +69,7 @@ class WanServer(Struct, frozen=True):
     datacenter: str
     address: tuple[str, int]
     status: str
+    is_proconsul: bool = False
 
 
 class StatusServer(Protocol):
@@ -119,6 +112,14 @@ class StatusServer(Protocol):
 
     def wan_servers(self) -> Sequence[WanServer]: ...
 
+    def join_error(self, datacenter: str) -> str:
+        """Returns why this server cannot join the datacenter in the WAN pool; "" if it has."""
+        ...
+
+    def applicants(self) -> Sequence[str]:
+        """Returns the datacenters that have lately tried to join the WAN pool through this server."""
+        ...
+
     def is_silent(self, datacenter: str) -> bool:
         """Returns True if calls to the datacenter are not sent, because it did not answer earlier ones."""
         ...
@@ -158,10 +159,17 @@ async def gather(
     )
     names = {state.datacenter for state in server.states()}
     names |= {server.datacenter, server.primary_datacenter}
-    members = _by_datacenter(server.wan_servers(), names)
+    servers = server.wan_servers()
+    names |= set(server.applicants()) - {member.datacenter for member in servers}
+    members = _by_datacenter(servers, names)
+    parts = {
+        name: DatacenterStatus(server, prober, name, members[name]) for name in sorted(members)
+    }
+    home = parts[server.datacenter]  # it gets the first slots, because all diagnoses depend on it
+    others = (part.probe() for part in parts.values() if part is not home)
+    await run_concurrently("federation-status", [home.probe(), *others])
     rows = await run_concurrently(
-        "federation-status",
-        [_Datacenter(server, prober, name, members[name]).report() for name in sorted(members)],
+        "federation-status", [part.report(home) for part in parts.values()]
     )
     locator = server.locator
     return {
@@ -169,7 +177,7 @@ async def gather(
         "PrimaryDatacenter": server.primary_datacenter,
         "Node": server.node,
         "Leader": server.is_leader,
-        "Healthy": all(row["Reachable"] for row in rows),
+        "Healthy": all(row["Reachable"] and not row["Problems"] for row in rows),
         "Route": locator.describe() if locator is not None else "mesh gateways are not used",
         "Replication": replication_json(server.replication),
         "Datacenters": rows,
@@ -188,149 +196,33 @@ def _by_datacenter(servers: Sequence[WanServer], names: set[str]) -> dict[str, l
     return found
 
 
-class _Datacenter:
-    """One datacenter in the report."""
+async def dial_back(server: StatusServer, datacenter: str, node: str) -> str:
+    """Connects to a server through our own gateways, as libp2p's AutoNAT does for a peer behind NAT.
 
-    def __init__(
-        self, server: StatusServer, prober: FederationProber, name: str, members: list[WanServer]
-    ) -> None:
-        self._server, self._prober, self.name = server, prober, name
-        self._is_own = name == server.datacenter
-        self._members = members
-        self._state = next((s for s in server.states() if s.datacenter == name), None)
-        locator = server.locator
-        self._gateways: list[Gateway] = []
-        self._has_route = True
-        if locator is not None and server.connect is not None:
-            known = locator.known(name)
-            self._has_route = bool(known)
-            self._gateways = (known or locator.unused())[:GATEWAYS_MAX]
-        self._diagnosis = Diagnosis(
-            name,
-            locator,
-            self._gateways,
-            self._registered(),
-            is_own=self._is_own,
-            has_route=self._has_route,
-            has_servers=bool(members),
-        )
-
-    async def report(self) -> dict[str, Any]:
-        """Probes the datacenter, and probes more if the results do not explain a failure."""
-        name, prober, server = self.name, self._prober, self._server
-        calls: list[Coroutine[Any, Any, Any]] = [
-            prober.timed(partial(server.leader_of, name)),
-            self._check_permissions(),
-            *(prober.gateway(gateway, name) for gateway in self._gateways),
-            *(prober.server(Destination(name, m.node, m.address)) for m in self._members),
-        ]
-        (leader, whole_route), refused, *rest = await run_concurrently("federation-status", calls)
-        through: list[ProbeOutcome] = rest[: len(self._gateways)]
-        direct: list[ProbeOutcome] = rest[len(self._gateways) :]
-        remote: list[tuple[Gateway, ProbeOutcome]] = []
-        if any(o.failure is not None and is_silent(o.failure) for o in through):
-            through, remote = await self._look_beyond(through)
-        servers = [
-            self._diagnosis.server(m.node, o, through)
-            for m, o in zip(self._members, direct, strict=True)
-        ]
-        failure = self._diagnosis.verdict(whole_route, leader, servers, through) or refused
-        row: dict[str, Any] = {
-            "Datacenter": name,
-            "Primary": name == server.primary_datacenter,
-            "Local": self._is_own,
-            **ProbeOutcome(failure, whole_route.round_trip_s).as_json(),
-            "Leader": leader,
-            "AliveServers": sum(m.status == "alive" for m in self._members),
-            "FailedServers": sum(m.status != "alive" for m in self._members),
-            "Servers": [
-                {
-                    "Node": m.node,
-                    "Address": host_port(m.address),
-                    "Status": m.status,
-                    **o.as_json(),
-                }
-                for m, o in zip(self._members, servers, strict=True)
-            ],
-            "Gateways": self._gateway_rows(through),
-            "FederationState": state_json(self._state),
-            "UnusableGateways": unusable_json(self._registered()),
-        }
-        if remote:
-            row["RemoteGateways"] = [{"Address": str(g), **o.as_json()} for g, o in remote]
-        return row
-
-    def _registered(self) -> Sequence[CheckServiceNode]:
-        """Returns every gateway of the datacenter that we know of, healthy or not."""
-        if self._is_own:
-            return self._server.local_gateways()
-        return self._state.mesh_gateways or () if self._state is not None else ()
-
-    async def _check_permissions(self) -> Failure | None:
-        """Returns a failure if the primary denies us permissions that the federation needs."""
-        server = self._server
-        if self._is_own or self.name != server.primary_datacenter or server.locator is None:
-            return None
-
-        async def ask(until: float) -> str:
-            await server.read_in_primary(until)
+    Returns "" or the value of a `Cause`. It is `BEYOND_GATEWAY` only if all is well on our side.
+    """
+    locator = server.locator
+    if locator is None or server.connect is None:
+        return ""
+    if is_encryption_mismatch(server.join_error(datacenter)):
+        return Cause.GOSSIP_KEY.value
+    if not locator.has_gateways(datacenter):
+        return Cause.GATEWAY_LACKS_ROUTE.value
+    deadline = asyncio.get_running_loop().time() + STATUS_S
+    prober = FederationProber(
+        server.domain, server.dialer, server.connect, deadline, lambda _: False
+    )
+    gateways = locator.known(server.datacenter)[: GATEWAYS_MAX // 2]  # all probes run concurrently
+    calls = [prober.gateway(gateway, datacenter, node) for gateway in gateways]
+    calls += [prober.gateway(gateway, server.datacenter) for gateway in gateways]
+    outcomes = await run_concurrently("dial-back", calls)
+    cause = Cause.NO_GATEWAY
+    for outcome, at_home in zip(outcomes, outcomes[len(gateways) :], strict=False):
+        if outcome.failure is None:
             return ""
-
-        read = (await self._prober.timed(ask))[1].failure
-        if read is not None and read.cause is Cause.ACL:
-            return denied(self.name, "read", read.reason, has_token=server.has_replication_token)
-        if is_denial(error := server.publishing_error):
-            return denied(self.name, "write", error, has_token=server.has_replication_token)
-        return None
-
-    # -- behind a gateway ------------------------------------------------------------------
-
-    async def _look_beyond(
-        self, through: list[ProbeOutcome]
-    ) -> tuple[list[ProbeOutcome], list[tuple[Gateway, ProbeOutcome]]]:
-        """Asks silent gateways for our own datacenter, and the remote gateways directly."""
-        silent = [
-            gateway
-            for gateway, outcome in zip(self._gateways, through, strict=True)
-            if outcome.failure is not None and is_silent(outcome.failure)
-        ]
-        local = [g for g in silent if g.source is GatewaySource.CATALOG and not self._is_own]
-        remote = [] if self._is_own else self._remote()
-        calls = [self._prober.gateway(g, self._server.datacenter) for g in local]
-        calls += [self._prober.gateway(g, self.name) for g in remote]
-        outcomes = await run_concurrently("federation-status", calls)
-        home = dict(zip(local, outcomes, strict=False))
-        beyond = list(zip(remote, outcomes[len(local) :], strict=True))
-        diagnosed = [
-            self._diagnosis.gateway(gateway, outcome, home.get(gateway), beyond)
-            for gateway, outcome in zip(self._gateways, through, strict=True)
-        ]
-        return diagnosed, beyond
-
-    def _remote(self) -> list[Gateway]:
-        """Returns the datacenter's gateways, to be asked directly.
-
-        If none is healthy or registered any more, these are the last ones, since they explain the outage.
-        """
-        found = addresses(usable(self._registered()), wan=True)
-        if found or self._server.locator is None:
-            return [Gateway(address, GatewaySource.REPLICATED) for address in found[:GATEWAYS_MAX]]
-        return self._server.locator.last_registered(self.name)[:GATEWAYS_MAX]
-
-    def _gateway_rows(self, through: Sequence[ProbeOutcome]) -> list[dict[str, Any]]:
-        locator = self._server.locator
-        now = asyncio.get_running_loop().time()
-        rows = []
-        for gateway, outcome in zip(self._gateways, through, strict=True):
-            failed = locator is not None and locator.is_failed(gateway, self.name, now)
-            rows.append(
-                {
-                    "Address": str(gateway),
-                    "Source": gateway.source.value,
-                    # Within our own datacenter, servers are dialled without gateways
-                    "LastDial": "none" if self._is_own else "failed" if failed else "ok",
-                    "Used": self._has_route,
-                    **outcome.as_json(),
-                }
-            )
-        return rows
+        if at_home.banner not in (None, Banner.READY):
+            cause = Cause.GATEWAY_TOKEN
+        elif at_home.is_ok:
+            has_arrived = outcome.banner and is_silent(outcome.failure)
+            cause = Cause.SERVER_DOWN if has_arrived else outcome.failure.cause
+    return cause.value

@@ -58,6 +58,23 @@ class Cause(Enum):
     ACL = "acl"
     NO_LEADER = "no-leader"
     RPC = "rpc"
+    GATEWAY_AGENT_DOWN = "gateway-agent-down"
+    GATEWAY_TOKEN = "gateway-token"
+    SERVERS_NOT_EXPOSED = "servers-not-exposed"
+    UNREACHABLE_FROM_OUTSIDE = "unreachable-from-outside"
+    NO_RETURN_ROUTE = "no-return-route"
+    GOSSIP_KEY = "gossip-key"
+    CLOCK_SKEW = "clock-skew"
+
+
+class Suspect(Enum):
+    """A fault that may be behind a cause. The values are part of the JSON output."""
+
+    WAN_ADDRESS = "wrong-wan-address"
+    FIREWALL = "firewall"
+    GATEWAY_DOWN = "gateway-down"
+    SERVERS_DOWN = "servers-down"
+    OLD_ROUTES = "old-routes"
 
 
 _PARTS = {
@@ -70,6 +87,13 @@ _PARTS = {
     Cause.SERVER_DOWN: "server",
     Cause.SERVER_UNREACHABLE: "server",
     Cause.UNRESOLVED: "DNS",
+    Cause.GATEWAY_AGENT_DOWN: "gateway",
+    Cause.GATEWAY_TOKEN: "gateway",
+    Cause.SERVERS_NOT_EXPOSED: "gateway",
+    Cause.UNREACHABLE_FROM_OUTSIDE: "return route",
+    Cause.NO_RETURN_ROUTE: "return route",
+    Cause.GOSSIP_KEY: "gossip",
+    Cause.CLOCK_SKEW: "clock",
 }
 """The part that is at fault, where the hop would mislead: a dead remote gateway is noticed at the hop SNI."""
 
@@ -86,6 +110,8 @@ class Failure(Struct, frozen=True):
     offered: tuple[str, ...] = field(default=())
     timed_out: bool = False
     """True if the connection stayed open without a response. A gateway without a route closes it."""
+    suspects: tuple[Suspect, ...] = ()
+    """The faults that the evidence leaves open, if the cause alone does not name one."""
 
     def as_json(self) -> dict[str, Any]:
         """Returns the fields that describe the failure in a row of the report."""
@@ -98,6 +124,8 @@ class Failure(Struct, frozen=True):
         }
         if self.gateway:
             out["Gateway"] = self.gateway
+        if self.suspects:
+            out["Suspects"] = [suspect.value for suspect in self.suspects]
         if self.needed:
             out["NeededName"] = self.needed
             out["OfferedNames"] = list(self.offered)
@@ -169,8 +197,7 @@ def _of_tls(error: TlsError, hop: DialStage, reason: str, gateway: str) -> Failu
                 DialStage.TLS,
                 Cause.MISSING_NAME,
                 reason,
-                f"issue that server a certificate with the name {error.needed!r} "
-                "(`tls cert create -server -dc DATACENTER -node NODE`) and reload it",
+                f"issue that server a certificate with the name {error.needed!r}",
                 gateway,
                 error.needed,
                 error.offered,
@@ -193,7 +220,7 @@ def _of_tls(error: TlsError, hop: DialStage, reason: str, gateway: str) -> Failu
                 Cause.OUR_CERTIFICATE_REFUSED,
                 reason,
                 "check `cert_file` here: the other side wants a certificate of its CA, "
-                "valid now, good for client authentication",
+                "valid by its clock, and good for client authentication",
                 gateway,
             )
         case TlsAlpnError():
@@ -238,7 +265,7 @@ def is_denial(reason: str) -> bool:
     return PERMISSION_DENIED in reason or ACL_NOT_FOUND in reason
 
 
-def denied(primary: str, access: str, reason: str, *, has_token: bool) -> Failure:
+def denied(here: str, primary: str, access: str, reason: str, *, has_token: bool) -> Failure:
     """The primary does not allow our server `operator = "<access>"` on federation states."""
     wanted = f"a token of {primary} with {TOKEN_RULES}"
     if not has_token:
@@ -252,6 +279,13 @@ def denied(primary: str, access: str, reason: str, *, has_token: bool) -> Failur
         remedy = f"add that permission in {primary}: acl.tokens.replication must be {wanted}"
     reason = (
         f"datacenter {primary} does not allow us to {access} federation states: {reason}; {problem}"
+    )
+    rules = " ".join(TOKEN_RULES.split("`")[1::2])
+    remedy += (
+        f". For a new token: on a server of {primary}, run `proconsul acl policy create -name "
+        f"replication-{here} -rules '{rules}'` and "
+        f"`proconsul acl token create -policy-name replication-{here}`; "
+        f"on every server of {here}, run `proconsul acl set-agent-token replication <SecretID>`"
     )
     return Failure(DialStage.ACL, Cause.ACL, reason, remedy)
 

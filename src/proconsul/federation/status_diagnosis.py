@@ -1,220 +1,193 @@
 """Says why a datacenter, its gateways or its servers do not answer, from what the probes found.
 
-Most failures behind a gateway look alike. What the same gateway answers for our own datacenter, and what the
-other datacenter's gateways answer directly, shows whose fault it is.
+Most failures behind a gateway look alike, and the firewall may let only gateways through. The evidence is
+therefore what our gateway does for our own datacenter, the banners of both gateways, and the checks that the
+other datacenter has published. A direct probe of its gateways counts only if it is answered.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from proconsul.domain.catalog import CheckServiceNode
-from proconsul.federation.locator import Gateway, GatewayLocator, exposed
-from proconsul.federation.status_causes import Cause, Failure, failure_of, is_silent
+from proconsul.domain.gateway_banner import Banner
+from proconsul.federation.locator import Gateway, GatewaySource, exposed
+from proconsul.federation.status_causes import Cause, Failure, Suspect, is_silent
+from proconsul.federation.status_faults import GatewayGroup, look_there, reissue, restart_agent
 from proconsul.federation.status_probe import ProbeOutcome
-from proconsul.rpc.dialer import DialStage, HopError
-from proconsul.util.errors import ProconsulError
+from proconsul.rpc.dialer import DialStage
+
+_THEIR_CERTIFICATE = {Cause.EXPIRED, Cause.UNKNOWN_AUTHORITY, Cause.MISSING_NAME}
+_OUR_CERTIFICATE = {
+    Cause.OUR_CERTIFICATE_EXPIRED,
+    Cause.OUR_AUTHORITY_UNKNOWN,
+    Cause.OUR_CERTIFICATE_REFUSED,
+}
+_SUSPICIONS = {
+    Suspect.WAN_ADDRESS: "the WAN address is wrong",
+    Suspect.FIREWALL: "a firewall is closed",
+    Suspect.GATEWAY_DOWN: "that gateway is down or hangs",
+    Suspect.SERVERS_DOWN: "the servers behind it are down",
+}
 
 
-class Diagnosis:
-    """Diagnoses the results for one datacenter."""
-
-    def __init__(
-        self,
-        name: str,
-        locator: GatewayLocator | None,
-        gateways: Sequence[Gateway],
-        registered: Sequence[CheckServiceNode],
-        *,
-        is_own: bool,
-        has_route: bool,
-        has_servers: bool,
-    ) -> None:
-        """`has_route` is False if `gateways` are only those that calls do not use any more."""
-        self._name, self._locator = name, locator
-        self._gateways, self._registered = gateways, registered
-        self._is_own, self._has_route, self._has_servers = is_own, has_route, has_servers
-
-    def gateway(
-        self,
-        gateway: Gateway,
-        outcome: ProbeOutcome,
-        home: ProbeOutcome | None,
-        beyond: Sequence[tuple[Gateway, ProbeOutcome]],
-    ) -> ProbeOutcome:
-        failure = outcome.failure
-        if failure is None or not is_silent(failure):
-            return outcome
-        own = outcome if self._is_own else home
-        if failure.timed_out and own is not None and own.failure and own.failure.timed_out:
-            return ProbeOutcome(self._hung(failure, gateway))
-        # Without a route, a handshake may also end in a timeout, but the failure belongs to routing by SNI
-        failure = replace(failure, hop=DialStage.SNI)
-        if home is None:
-            return ProbeOutcome(self._nothing_behind(failure, gateway))
-        if not home.is_ok:
-            return ProbeOutcome(
-                replace(
-                    failure,
-                    cause=Cause.GATEWAY_ROUTES_NOTHING,
-                    reason=f"the local gateway {gateway} routes nothing, not even to the servers of "
-                    f"its own datacenter ({failure.reason})",
-                    remedy="check that the gateway was started with -expose-servers, gets its "
-                    "configuration from its agent, and can reach the servers' RPC port",
-                )
-            )
-        return ProbeOutcome(self._beyond(failure, gateway, beyond))
-
-    @staticmethod
-    def _hung(failure: Failure, gateway: Gateway) -> Failure:
-        """The gateway says nothing, even when asked for a server of our own datacenter, which is alive."""
+def own_gateway(gateway: Gateway, outcome: ProbeOutcome, ours: GatewayGroup) -> Failure | None:
+    """Diagnoses a gateway of our datacenter by its probe towards our own servers."""
+    rows = [row for row in ours.rows if row.best_address(wan=False) == gateway.address]
+    group, failure = replace(ours, rows=rows), outcome.failure
+    if group.has_lost_agents and (failure is None or outcome.banner):
+        return group.lost_agent()
+    if announced := group.announced(outcome.banner):
+        return replace(announced, gateway=str(gateway))
+    if failure is None:
+        return None
+    if failure.cause is Cause.GATEWAY_REFUSED:
+        hint = "If it runs, correct -address, or read in its agent's log what it waits for"
+        return replace(failure, remedy=f"nothing listens there: {group.restart()}. {hint}")
+    if not is_silent(failure):
+        return failure
+    if failure.timed_out and not outcome.banner:
         return replace(
             failure,
             cause=Cause.GATEWAY_SILENT,
             reason=f"the local gateway {gateway} accepts connections, but answers none ({failure.reason})",
-            remedy="its Envoy hangs or is overloaded: look at its process and its host, and restart it",
+            remedy=f"its Envoy hangs or is overloaded, so restart it: {group.restart()}",
         )
+    remedy = (
+        f"allow TCP from {gateway.address[0]} to the RPC port of the servers of {ours.datacenter}"
+    )
+    if not outcome.banner:
+        remedy += f". If that is open, check the gateway's agent and token; {group.restart()}"
+    return replace(
+        failure,
+        hop=DialStage.SNI,
+        cause=Cause.GATEWAY_ROUTES_NOTHING,
+        reason=f"the local gateway {gateway} does not reach the servers of its own datacenter "
+        f"({failure.reason})",
+        remedy=remedy,
+    )
 
-    def _nothing_behind(self, failure: Failure, gateway: Gateway) -> Failure:
-        """The gateway belongs to the requested datacenter itself, so its servers are missing."""
-        return replace(
-            failure,
-            cause=Cause.REMOTE_SERVERS_UNREACHABLE
-            if not self._is_own
-            else Cause.GATEWAY_ROUTES_NOTHING,
-            reason=f"the gateway {gateway} of {self._name} listens, but no server answers through it "
-            f"({failure.reason})",
-            remedy=f"check that the servers of {self._name} are running, that the gateway can reach "
-            "their RPC port, and that it was started with -expose-servers",
-        )
 
-    def _beyond(
-        self, failure: Failure, gateway: Gateway, beyond: Sequence[tuple[Gateway, ProbeOutcome]]
-    ) -> Failure:
-        """The local gateway works for our own servers, so the fault is further away."""
-        works = f"the local gateway {gateway} works"
-        if not beyond:
-            return replace(
-                failure,
-                cause=Cause.GATEWAY_LACKS_ROUTE,
-                reason=f"{works}, but no gateway of {self._name} is known here, so it has no route",
-                remedy=f"register a mesh gateway in {self._name} and wait for its federation state; "
-                "if that does not arrive, look at the replication",
-            )
-        if any(outcome.is_ok for _, outcome in beyond):
-            reached = next(str(g) for g, outcome in beyond if outcome.is_ok)
-            return replace(
-                failure,
-                cause=Cause.GATEWAY_LACKS_ROUTE,
-                reason=f"{works}, and {self._name}'s gateway {reached} answers when asked directly: "
-                "the local gateway does not route the name, or cannot reach that gateway",
-                remedy="look at the local gateway's configuration (its agent's log, Envoy's admin "
-                f"port) and at its route to {reached}",
-            )
-        failures = [(g, o.failure) for g, o in beyond if o.failure is not None]
-        details = "; ".join(
-            f.reason if str(g) in f.reason else f"{g}: {f.reason}" for g, f in failures
-        )
-        # A gateway that accepts connections but says nothing passed them to a server that hangs or is gone
-        listening = [g for g, f in failures if is_silent(f)]
-        if listening:
-            return replace(
-                failure,
-                cause=Cause.REMOTE_SERVERS_UNREACHABLE,
-                reason=f"{works}, and the gateway {listening[0]} of {self._name} listens, but no "
-                f"server answers through it ({details})",
-                remedy=f"check that the servers of {self._name} are running, that its gateway can "
-                "reach their RPC port, and that neither they nor its Envoy hang",
-            )
-        gone = "" if exposed(self._registered) else " and are not registered any more"
-        return replace(
-            failure,
-            cause=Cause.REMOTE_GATEWAY_UNREACHABLE,
-            reason=f"the gateways of {self._name} do not answer{gone}, although {works} "
-            f"(tried directly from a server: {details})",
-            remedy=f"start the gateways of {self._name}. If they are running, check their WAN "
-            f"addresses, the firewalls between them and {gateway}, and the servers behind them",
-        )
+def registered_fault(group: GatewayGroup) -> Failure | None:
+    """Returns the fault of a datacenter's gateways that their registrations alone show."""
+    if group.rows and not exposed(group.rows):
+        return group.announced(Banner.SERVERS_NOT_EXPOSED)
+    return None
 
-    def server(self, node: str, outcome: ProbeOutcome, through: list[ProbeOutcome]) -> ProbeOutcome:
-        failure = outcome.failure
-        if failure is None or not self._gateways or self._is_own:
-            if failure is not None and failure.hop is DialStage.DIAL:
-                message = (
-                    f"start the server {node}. If it is running, check that its RPC port is open"
-                )
-                changed = replace(failure, cause=Cause.SERVER_UNREACHABLE, remedy=message)
-                return ProbeOutcome(changed)
-            return outcome
-        if not self._has_route:
-            return ProbeOutcome(self._unused_gateway(through))
+
+@dataclass(frozen=True, slots=True)
+class Diagnosis:
+    """Diagnoses the probes that the server `node` in the datacenter `here` has sent to `theirs`."""
+
+    node: str
+    here: str
+    theirs: GatewayGroup
+    servers: Sequence[str]
+    has_banners: bool
+    """False if their gateways may be Consul's, so that the lack of a banner proves nothing."""
+    direct: Sequence[tuple[Gateway, ProbeOutcome]]
+    """The probes that went from this server straight to their gateways."""
+
+    def gateway(self, gateway: Gateway, outcome: ProbeOutcome) -> Failure | None:
+        """Diagnoses the route through one of their gateways, or through one of ours that works at home."""
+        failure, name = outcome.failure, self.theirs.datacenter
+        if failure is None:
+            return None
+        if gateway.source is not GatewaySource.CATALOG and failure.hop is DialStage.DIAL:
+            return replace(failure, remedy=self._first_contact(gateway))
         if not is_silent(failure):
-            return outcome
-        if any(o.is_ok for o in through):
-            return ProbeOutcome(
-                replace(
-                    failure,
-                    hop=DialStage.SNI,
-                    cause=Cause.SERVER_DOWN,
-                    reason=f"the server {node} does not answer through the gateways, although other "
-                    f"servers of {self._name} do",
-                    remedy=f"start {node}. If it is running, check that it is in the catalog of "
-                    f"{self._name}, and that the gateways there can reach its RPC port",
-                )
-            )
-        better = next((o.failure for o in through if o.failure is not None), failure)
-        return ProbeOutcome(better)
-
-    def verdict(
-        self,
-        whole_route: ProbeOutcome,
-        leader: str,
-        servers: list[ProbeOutcome],
-        through: list[ProbeOutcome],
-    ) -> Failure | None:
-        """Returns the reason why the datacenter is not reachable, or None if it is."""
-        if whole_route.is_ok:
-            if leader:
-                return None
-            return failure_of(ProconsulError("No cluster leader"))
-        failure = whole_route.failure
-        assert failure is not None
-        if failure.cause in (Cause.ACL, Cause.NO_LEADER) or self._is_own:
             return failure
-        if self._gateways and not self._has_route:
-            return self._unused_gateway(through)
-        for outcomes in (servers, through):
-            explained = [o.failure for o in outcomes if o.failure is not None]
-            telling = [f for f in explained if not is_silent(f)]
-            if telling and len(explained) == len(outcomes):
-                return telling[0]
-        if self._locator is not None and not self._gateways:
-            return failure_of(HopError(DialStage.NO_GATEWAY, self._name, self._no_gateway()))
-        if not self._has_servers:
-            return Failure(
-                DialStage.UNKNOWN_DATACENTER,
-                Cause.UNKNOWN_DATACENTER,
-                f"no server of {self._name} is in the WAN pool",
-                "its servers have not joined yet, or were forgotten: look at `members -wan` here "
-                "and at the log of its servers",
+        # Without a route, a handshake may also end in a timeout, but the failure belongs to routing by SNI
+        failure = replace(failure, hop=DialStage.SNI)
+        if stated := self.theirs.announced(outcome.banner) or registered_fault(self.theirs):
+            return stated
+        if outcome.banner:
+            return self._no_servers(failure)
+        if gateway.source is not GatewaySource.CATALOG:
+            if self.has_banners or not self.servers:
+                return replace(failure, remedy=self._first_contact(gateway))
+            return self._no_servers(failure)
+        if not self.direct:
+            return replace(
+                failure,
+                cause=Cause.GATEWAY_LACKS_ROUTE,
+                reason=f"the local gateway {gateway} works, but no gateway of {name} is known here",
+                remedy=f"{self.theirs.restart()}. If it runs, replication fails: {look_there(name)}",
             )
-        return failure
+        return self._between_gateways(failure, gateway)
 
-    def _unused_gateway(self, through: Sequence[ProbeOutcome]) -> Failure:
-        """No usable gateway is left. Returns the fault of the last ones, which is the real cause."""
-        why = self._no_gateway()
-        failure = next((o.failure for o in through if o.failure is not None), None)
-        if failure is None or any(o.is_ok for o in through):
-            return Failure(
-                DialStage.NO_GATEWAY,
-                Cause.NO_GATEWAY,
-                f"{why}; it answers when asked directly",
-                "its Envoy runs, so correct its check or its registration",
+    def _first_contact(self, gateway: Gateway) -> str:
+        return (
+            f"{look_there(self.theirs.datacenter)}. If its gateway works there, correct {gateway} in "
+            f"`primary_gateways` or -wan-address, or allow TCP from the servers of {self.here} to it"
+        )
+
+    def _no_servers(self, failure: Failure) -> Failure:
+        return replace(
+            failure,
+            cause=Cause.REMOTE_SERVERS_UNREACHABLE,
+            reason=f"{self.theirs.name} listens, but no server answers through it ({failure.reason})",
+            remedy=f"If the servers are down or hang: {restart_agent(self.servers)}. "
+            f"If they run, their gateway cannot reach them: {look_there(self.theirs.datacenter)}",
+        )
+
+    def _between_gateways(self, failure: Failure, gateway: Gateway) -> Failure:
+        """Our gateway works, and nothing has come back from theirs."""
+        theirs, works = self.theirs, f"the local gateway {gateway} works"
+        if reached := next((str(g) for g, outcome in self.direct if outcome.is_ok), ""):
+            return replace(
+                failure,
+                cause=Cause.GATEWAY_LACKS_ROUTE,
+                reason=f"{works}, and {theirs.name} answers this server at {reached}, but not the local "
+                "gateway: a firewall is closed between them, or the local gateway's routes are old",
+                remedy=f"{theirs.remedies([Suspect.FIREWALL], self.here)}. "
+                "Otherwise read the log of the local gateway's agent",
+                suspects=(Suspect.FIREWALL, Suspect.OLD_ROUTES),
             )
-        return replace(failure, reason=f"{failure.reason}; {why}")
+        failures = [outcome.failure for _, outcome in self.direct if outcome.failure]
+        if not self.has_banners and (accepted := next(filter(is_silent, failures), None)):
+            return self._no_servers(replace(failure, reason=accepted.reason))
+        addresses = " and ".join(str(remote) for remote, _ in self.direct)
+        reason = f"{works}, but gets no answer from {theirs.name} at {addresses}"
+        suspects: tuple[Suspect, ...] = (Suspect.GATEWAY_DOWN,)
+        if any(direct.cause is Cause.GATEWAY_REFUSED for direct in failures):
+            reason += " (connection refused)"
+        if all(row.is_critical for row in exposed(theirs.rows)):
+            state = "down" if theirs.rows else "not registered any more"
+            reason += f", and {theirs.datacenter} has reported that it is {state}"
+            remedy = theirs.restart()
+        else:
+            suspects = (Suspect.WAN_ADDRESS, Suspect.FIREWALL, Suspect.GATEWAY_DOWN)
+            suspects += () if self.has_banners else (Suspect.SERVERS_DOWN,)
+            reason += ". From here, these look alike: " + "; ".join(
+                _SUSPICIONS[s] for s in suspects
+            )
+            remedy = f"To narrow it down: {look_there(theirs.datacenter)}. "
+            remedy += theirs.remedies(suspects, self.here)
+        cause = Cause.REMOTE_GATEWAY_UNREACHABLE
+        return replace(failure, cause=cause, reason=reason, remedy=remedy, suspects=suspects)
 
-    def _no_gateway(self) -> str:
-        locator = self._locator
-        return locator.describe() if locator is not None else ""
+    def server(self, node: str, failure: Failure, through: Sequence[ProbeOutcome]) -> Failure:
+        """`through` are the diagnosed probes of the gateways on the route, ours first."""
+        name = self.theirs.datacenter
+        if failure.cause in _THEIR_CERTIFICATE:
+            return replace(failure, remedy=f"{failure.remedy}. {reissue(node, name)}")
+        if failure.cause in _OUR_CERTIFICATE:
+            return replace(failure, remedy=f"{failure.remedy}. {reissue(self.node, self.here)}")
+        remedy = f"{restart_agent([node])}. If it is running, check that its RPC port is open"
+        if not is_silent(failure) and failure.hop is not DialStage.DIAL:
+            return failure
+        if not through:
+            return replace(failure, cause=Cause.SERVER_UNREACHABLE, remedy=remedy)
+        if not any(outcome.is_ok for outcome in through):
+            return through[0].failure or failure
+        return replace(
+            failure,
+            hop=DialStage.SNI,
+            cause=Cause.SERVER_DOWN,
+            reason=f"the server {node} does not answer through the gateways, although other "
+            f"servers of {name} do",
+            remedy=f"{remedy} for the gateways of {name}, and that it is in the catalog there",
+        )

@@ -98,3 +98,8 @@ class JoinError(ProconsulError):
 def is_key_mismatch(reason: str) -> bool:
     """Returns True if the join failed because one side lacks the other's primary gossip key."""
     return NO_KEY_FITS in reason
+
+
+def is_encryption_mismatch(reason: str) -> bool:
+    """Returns True if the join failed because the keys differ, or because only one side has a key."""
+    return is_key_mismatch(reason) or "remote state is" in reason.lower()

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
+import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from proconsul.cluster.rate import Signal
 from proconsul.cluster.retry_join import Resolver
+from proconsul.domain.server_names import is_server_name
 from proconsul.federation.dialer import FederationDialer
 from proconsul.federation.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.joining import Greeter, PrimaryGatewayRefresher, WanJoiner
@@ -36,6 +38,8 @@ if TYPE_CHECKING:
 log = logging.getLogger("proconsul.server")
 
 METRICS_S = 10.0
+APPLICANT_S = 15.0
+"""A datacenter that cannot join tries again several times within this time."""
 
 
 class Federation:
@@ -67,6 +71,9 @@ class Federation:
         )
         self.transport: WanTransport | None = None
         self.refresher: PrimaryGatewayRefresher | None = None
+        self.join_errors: dict[str, str] = {}
+        self._gossiped_at: dict[str, float] = {}
+        """When each datacenter last tried to join us. The names come from verified certificates."""
         self._was_normal = False
         self._greeter = Greeter(self._join)
 
@@ -157,8 +164,19 @@ class Federation:
 
     async def ingest_stream(self, stream: PushStream) -> None:
         """Handles a `consul/wan-gossip/stream` connection."""
+        for name in stream.peer.dns_names:
+            if is_server_name(name, self._context.config.identity.domain.rstrip(".")):
+                datacenter = name.split(".")[1]
+                if not self._gossip().wan_index.has_alive(datacenter):
+                    self._gossiped_at[datacenter] = time.monotonic()
+                break  # the names of further datacenters are only for TLS
         if self.transport is not None:
             await self.transport.ingest_stream(stream)
+
+    def applicants(self) -> list[str]:
+        """Returns the datacenters that have lately tried to join the WAN pool through this server."""
+        since = time.monotonic() - APPLICANT_S
+        return [name for name, at in list(self._gossiped_at.items()) if at > since]
 
     # -- loops -----------------------------------------------------------------------------
 
@@ -182,7 +200,7 @@ class Federation:
             return
         changed = Signal()
         self.locator.on_change(changed.fire)
-        await WanJoiner(self._unknown_datacenters, wan.join, changed).run()
+        await WanJoiner(self._unknown_datacenters, wan.join, changed, self.join_errors).run()
 
     def _unknown_datacenters(self) -> list[str]:
         """Returns the datacenters that can be reached, but have no member that is alive in the WAN pool."""

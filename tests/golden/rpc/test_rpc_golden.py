@@ -27,6 +27,8 @@ VECTORS = [
 MAP_HEADS = {bytes((head,)) for head in (*range(0x80, 0x90), 0xDE, 0xDF)}
 ELSEWHERE = {
     "Internal.FederationSurvey",
+    "Status.Clock",
+    "Status.DialBack",
     "Internal.ServerDetails",
     "AutoEncrypt.Sign",
     "AgentCA.Progress",

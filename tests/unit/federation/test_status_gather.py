@@ -77,6 +77,12 @@ class Looker:
     def wan_servers(self) -> Sequence[WanServer]:
         return self.members
 
+    def join_error(self, datacenter: str) -> str:
+        return ""
+
+    def applicants(self) -> Sequence[str]:
+        return ()
+
     def is_silent(self, datacenter: str) -> bool:
         return datacenter == self.silent
 

@@ -8,7 +8,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 from msgspec import msgpack
@@ -30,15 +31,18 @@ from proconsul.domain.catalog import (
     NodeService,
 )
 from proconsul.domain.errors import DomainError
+from proconsul.domain.gateway_banner import Banner
 from proconsul.envoy.assembly import Assembly, SharedParts
 from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
 from proconsul.envoy.escape_hatches import has_resources
 from proconsul.envoy.ingress_gateway import ingress_gateway_resources
-from proconsul.envoy.mesh_gateway import mesh_gateway_resources
+from proconsul.envoy.mesh_gateway import MeshGatewaySnapshot, mesh_gateway_resources
+from proconsul.envoy.registrations import exposes_servers
 from proconsul.envoy.resources import ResourceSet
 from proconsul.envoy.sidecar import sidecar_resources
 from proconsul.envoy.terminating_gateway import terminating_gateway_resources
 from proconsul.runtime.scheduler import checkpoint, run_steps
+from proconsul.runtime.time_limit import wait_for_event
 from proconsul.runtime.workers import compute
 from proconsul.util.steps import Steps
 
@@ -50,6 +54,10 @@ SMALL_SNAPSHOT_BYTES = 16 * 1024
 """The resources of a larger snapshot are built on a thread. It has hundreds of endpoints or intentions."""
 TOKEN_RECHECK_S = 300.0
 """A token is checked again after this time even if nothing changes: it may have been revoked."""
+BANNER_RECHECK_S = 3.0
+"""How often a mesh gateway's banner is compared with the cached permissions of its token."""
+LAST_PUSH_S = 0.2
+"""The time that a stream gets to send a gateway its last banner."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,6 +160,9 @@ class ProxySource:
                 snapshot = await run_steps(inputs.compute(reading.token(registered), collecting))
                 if inputs.is_token_unknown and reading.replace(registered):
                     continue
+                current_banner = partial(self._banner, proxy, token, reading.token(registered))
+                if (banner := await current_banner()) and snapshot is not None:
+                    snapshot = replace(snapshot, banner=banner)
                 if snapshot is not None and snapshot != last:
                     last, resources = snapshot, await _build(proxy, snapshot, assembly)
                     yield resources
@@ -159,17 +170,45 @@ class ProxySource:
                 for problem in problems - logged:
                     log.error("proxy %s: %s", proxy_id, problem)
                 logged = problems
-                await self._next_change(inputs.changed)
+                await self._next_change(inputs.changed, banner, current_banner)
+        except ProxyDeniedError:
+            if isinstance(last, MeshGatewaySnapshot):
+                # Envoy keeps its routes, and would go on saying that it is ready
+                yield await _build(proxy, replace(last, banner=Banner.TOKEN_REFUSED), assembly)
+                await asyncio.sleep(LAST_PUSH_S)
+            raise
         finally:
             unsubscribe()
             inputs.close()
 
-    async def _next_change(self, changed: asyncio.Event) -> None:
+    async def _banner(
+        self, proxy: NodeService, envoy_token: str, reading_token: str
+    ) -> Banner | None:
+        """Returns None unless the proxy is a mesh gateway."""
+        if proxy.kind != MESH_GATEWAY:
+            return None
+        try:
+            if not (await self._authorizer(envoy_token)).service_write(proxy.service):
+                return Banner.TOKEN_REFUSED
+            authorizer = await self._authorizer(reading_token)
+        except DomainError:
+            return Banner.TOKEN_REFUSED
+        if not (authorizer.service_read("") and authorizer.node_read("")):
+            return Banner.TOKEN_LACKS_READ
+        return Banner.READY if exposes_servers(proxy) else Banner.SERVERS_NOT_EXPOSED
+
+    async def _next_change(
+        self,
+        changed: asyncio.Event,
+        banner: Banner | None,
+        current_banner: Callable[[], Awaitable[Banner | None]],
+    ) -> None:
         """Waits until a proxy has to be looked at again."""
         loop = asyncio.get_running_loop()
         earliest, recheck = loop.time() + PAUSE_S, loop.call_later(TOKEN_RECHECK_S, changed.set)
         try:
-            await changed.wait()
+            while not changed.is_set() and await current_banner() is banner:
+                await wait_for_event(changed, BANNER_RECHECK_S if banner else None)
         finally:
             recheck.cancel()
         if (pause_s := earliest - loop.time()) > 0:

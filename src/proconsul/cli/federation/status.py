@@ -88,25 +88,28 @@ def _summary(row: dict[str, Any]) -> list[str]:
     alive, failed = row["AliveServers"], row["FailedServers"]
     return [
         row["Datacenter"] + (" (own)" if row["Local"] else " (primary)" if row["Primary"] else ""),
-        "yes" if row["Reachable"] else "NO",
+        "NO" if not row["Reachable"] else "PARTLY" if row.get("Problems") else "yes",
         _milliseconds(row["RoundTripMS"]),
         row["Leader"] or _DASH,
         f"{alive} alive, {failed} failed" if failed else f"{alive} alive",
         _gateways(row["Gateways"]),
-        row.get("Hop", _DASH),
+        row.get("Hop") or ", ".join(map(failing_part, row.get("Problems", ()))) or _DASH,
     ]
 
 
 def _gateways(gateways: list[dict[str, Any]]) -> str:
+    """Counts the first hop only. The primary's gateways are that hop only if we have none."""
     if not gateways:
         return "none"
+    gateways = [gateway for gateway in gateways if gateway["Source"] == gateways[0]["Source"]]
     if not any(map(_is_used, gateways)):
         return f"0 of {len(gateways)} used"
     return f"{sum(gateway['Reachable'] for gateway in gateways)} of {len(gateways)} work"
 
 
 def _details(row: dict[str, Any]) -> Iterator[str]:
-    lines = [*_failure(row, "  ")]
+    failures = [row, *row.get("Problems", ())]
+    lines = [line for failure in failures for line in _failure(failure, "  ")]
     table = [
         [
             f"  gateway {gateway['Address']}",
@@ -127,9 +130,11 @@ def _details(row: dict[str, Any]) -> Iterator[str]:
         )
         if server.get("Reason") != row.get("Reason"):
             lines += _failure(server, "    ")
-    shown_reasons = {row.get("Reason", "")}
+    shown_reasons = {failure.get("Reason", "") for failure in failures}
     for gateway in row["Gateways"]:
-        if not gateway["Reachable"] and gateway["Reason"] not in shown_reasons:
+        if not gateway["Reachable"] and not any(
+            gateway["Reason"] in text for text in shown_reasons
+        ):
             shown_reasons.add(gateway["Reason"])
             lines.append(f"  gateway {gateway['Address']}:")
             lines += _failure(gateway, "    ")
@@ -152,14 +157,14 @@ def _is_used(gateway: dict[str, Any]) -> bool:
 
 
 def _failure(row: dict[str, Any], indent: str) -> Iterator[str]:
-    if row["Reachable"]:
+    if row.get("Reachable"):
         return
     yield f"{indent}{failing_part(row)} fails ({row['Cause']}): {row['Reason']}"
     if row.get("NeededName"):
         yield f"{indent}needed name:   {row['NeededName']}"
         yield f"{indent}offered names: {', '.join(row['OfferedNames']) or 'none'}"
     if row["Remedy"]:
-        yield f"{indent}what to do: {row['Remedy']}"
+        yield f"{indent}what to do: {row['Remedy']}".replace(". If ", f".\n{indent}  If ")
 
 
 def _milliseconds(value: float | None) -> str:
@@ -172,8 +177,8 @@ Usage: proconsul federation status [options]
 
   Shows every datacenter as seen from the agent's server: reachable, or which hop on
   the way fails, why, and what to do about it. The exit status is 0 if all are
-  reachable, 1 if one is not or if this datacenter cannot replicate the primary's
-  data, and 2 if the agent did not answer.
+  reachable in both directions, 1 if one is not, if clocks differ, or if this
+  datacenter cannot replicate the primary's data, and 2 if the agent did not answer.
 
       $ proconsul federation status
       $ proconsul federation status -json""",

@@ -16,6 +16,7 @@ from proconsul.diagnostics.explanation.conditions import conditions
 from proconsul.diagnostics.explanation.facts import Fact, Facts
 from proconsul.diagnostics.explanation.instances import destination_hop, external_hop, gateway_hops
 from proconsul.diagnostics.explanation.intentions import intention_hop
+from proconsul.diagnostics.explanation.measured import explain_denial, explain_silence, measure
 from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, mixed, worst
 from proconsul.diagnostics.explanation.source import Entrance, entrances
 from proconsul.diagnostics.explanation.trust import certificates_hop, datacenter_hop
@@ -89,7 +90,7 @@ def _limited(facts: Facts, found: Sequence[Entrance]) -> Iterator[_Branch]:
 def _branches(facts: Facts, entrance: Entrance) -> Iterator[_Branch]:
     name, hop = facts.call.destination, Hop("chain", facts.call.datacenter)
     if entrance.overrides is None:
-        yield _Branch((entrance.hop,))
+        yield _Branch(explain_silence(facts, [entrance.hop]))
         return
     if entrance.is_query:
         yield _of_query(facts, entrance.hop, entrance.overrides)
@@ -186,13 +187,16 @@ def _target_hops(facts: Facts, target: chains.DiscoveryTarget, query_result: Fac
         servers = datacenter_hop(facts, there)
         connecting = [servers] if servers.verdict is Verdict.FAILS else [*connecting, servers]
         if servers.verdict is not Verdict.WORKS:  # intentions are replicated, so our copy will do
-            return _Leg(connecting, [intention_hop(facts, name, here, ())])
+            return _Leg(
+                measure(facts, target, connecting, ()), [intention_hop(facts, name, here, ())]
+            )
     proxies = query_result or facts.instances(
         name, there, connect=True, subset=target.subset.filter
     )
     destination, healthy = destination_hop(facts, target, proxies)
     connecting += [destination, certificates_hop(facts, there)]
-    serving = [intention_hop(facts, name, there, healthy)]
+    connecting = measure(facts, target, connecting, healthy)
+    serving = [explain_denial(facts, intention_hop(facts, name, there, healthy), name)]
     if not any(map(is_terminating, healthy)):
         return _Leg(connecting, serving)
     behind = external_hop(facts, target)

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, NamedTuple
 
+from proconsul.diagnostics.explanation.handshake import Handshake
 from proconsul.diagnostics.explanation.report import Hop, shortened
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
@@ -36,6 +37,8 @@ class Fact(NamedTuple):
 
     response: Any = None
     error: str = ""
+    received_at: float = 0.0
+    """In Unix seconds."""
 
     def unknown_hop(self, hop: Hop, permissions: str = CATALOG_PERMISSIONS) -> Hop:
         """Returns the hop that cannot be evaluated without this response, for which `permissions` are
@@ -61,14 +64,29 @@ class Facts:
     default_allows: bool
     """The default policy of that agent."""
     now: datetime
+    home: str = ""
+    node: str = ""
+    """The datacenter and the name of that agent. Without them, nothing is measured."""
+    can_measure: bool = False
+    """True once the servers' responses are complete, since they decide what is worth measuring."""
+    misses: int = 0
+    """How often a response was wanted and not known."""
     known: dict[str, Fact] = field(default_factory=dict)
-    missing: dict[str, tuple[Method, Any]] = field(default_factory=dict)
-    """Methods and requests, by the key that their response gets in `known`."""
+    missing: dict[str, tuple[Method | None, Any]] = field(default_factory=dict)
+    """Methods and requests, by the key that their response gets in `known`. Handshakes have no method."""
 
     def get(self, method: Method[RequestT], request: RequestT) -> Fact:
         """Returns the response to a read."""
+        return self._lookup(method, request)
+
+    def handshake(self, request: Handshake) -> Fact:
+        """Returns the result of a TLS handshake from this agent."""
+        return self._lookup(None, request)
+
+    def _lookup(self, method: Method | None, request: object) -> Fact:
         key = f"{method} {request!r}"  # requests with lists have no hash
         if key not in self.known:
+            self.misses += 1
             self.missing[key] = (method, request)
         return self.known.get(key, Fact(error="it has not been asked"))
 

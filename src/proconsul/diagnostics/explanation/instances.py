@@ -3,6 +3,7 @@ services."""
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 
 from proconsul.diagnostics.explanation.facts import Fact, Facts
@@ -11,6 +12,7 @@ from proconsul.domain import catalog
 from proconsul.domain.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.mesh_rules import first_gateways, health_of
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
+from proconsul.federation.status_faults import restart_agent
 from proconsul.rpc import methods
 from proconsul.util.address import host_port
 
@@ -33,6 +35,28 @@ def _describe(row: catalog.CheckServiceNode, *, wan: bool) -> str:
     )
     address = host_port(row.best_address(wan=wan))
     return f"{row.service.id} on {row.node.node} at {address}: {checks or 'passing'}"
+
+
+def restart_sidecars(rows: InstanceRows) -> str:
+    """Returns the remedy that starts the first of these proxies."""
+    steps = (
+        f"on {row.node.node}, restart the proxy as "
+        f"`proconsul connect envoy -proxy-id {shlex.quote(row.service.id)}`"
+        for row in rows[:3]
+        if row.service.kind
+    )
+    return "; ".join(steps) or "restart it"
+
+
+def _repair(rows: InstanceRows) -> str:
+    """Returns the remedy for unhealthy proxies, with a command if their checks show what is down."""
+    for row in rows[:DETAILS_MAX]:
+        failing = [check for check in row.checks or () if check.status == catalog.CRITICAL]
+        if any(check.check_id == catalog.SERF_CHECK_ID for check in failing):
+            return f"Its agent is down: {restart_agent([row.node.node])}."
+        if row.service.kind and any(check.type == "tcp" and check.service_id for check in failing):
+            return f"Its Envoy does not listen: {restart_sidecars([row])}."
+    return _REPAIR
 
 
 def gateway_hops(facts: Facts, target: DiscoveryTarget) -> list[Hop]:
@@ -71,11 +95,16 @@ def _direct(facts: Facts, target: DiscoveryTarget, gateways: InstanceRows) -> Ho
     )
 
 
-def _catalog_gateways(facts: Facts, hop: Hop) -> Hop:
+def catalog_gateways(facts: Facts, datacenter: str) -> Fact:
+    """Returns the mesh gateways in the catalog of a datacenter."""
     request = ServiceDumpRequest(
-        datacenter=hop.datacenter, service_kind=catalog.MESH_GATEWAY, use_service_kind=True
+        datacenter=datacenter, service_kind=catalog.MESH_GATEWAY, use_service_kind=True
     )
-    found = facts.get(methods.INTERNAL_SERVICE_DUMP, request)
+    return facts.get(methods.INTERNAL_SERVICE_DUMP, request)
+
+
+def _catalog_gateways(facts: Facts, hop: Hop) -> Hop:
+    found = catalog_gateways(facts, hop.datacenter)
     if found.error:
         return found.unknown_hop(hop)
     return _gateways(facts, hop, found.response.nodes or ())
@@ -120,7 +149,7 @@ def destination_hop(
         wan=target.datacenter != here and not first_gateways(target, here),
         only_passing=target.subset.only_passing,
     )
-    return (hop if healthy else facts.absent(hop, "unhealthy", hop.reason, _REPAIR)), healthy
+    return (hop if healthy else facts.absent(hop, "unhealthy", hop.reason, _repair(rows))), healthy
 
 
 def _without_proxies(facts: Facts, hop: Hop, target: DiscoveryTarget) -> Hop:
@@ -175,7 +204,7 @@ def _tried_anyway(hop: Hop) -> Hop:
     """Unlike sidecars, gateways use unhealthy endpoints if they have no others (Envoy's panic mode)."""
     return hop.unknown(
         "unhealthy",
-        f"{hop.reason} Their terminating gateway still tries them if calls reach it.",
+        f"{hop.reason} The gateway before them still tries them if calls reach it.",
         _REPAIR,
     )
 

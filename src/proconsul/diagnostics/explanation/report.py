@@ -33,6 +33,8 @@ class Hop(Struct, frozen=True, rename="pascal"):
     cause: str = ""
     remedy: str = ""
     details: tuple[str, ...] = ()
+    suspects: tuple[str, ...] = ()
+    """The faults that the evidence leaves open, if the cause alone does not name one."""
 
     def works(self, reason: str) -> Self:
         return replace(self, reason=reason)

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from proconsul.agent.proxies.overrides import PREPARED_QUERY, overrides_of
 from proconsul.diagnostics.explanation.facts import Facts
-from proconsul.diagnostics.explanation.instances import InstanceRows, first_lines
+from proconsul.diagnostics.explanation.instances import InstanceRows, first_lines, restart_sidecars
 from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, shortened
 from proconsul.domain import catalog
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
@@ -126,9 +126,7 @@ def _running(facts: Facts, hop: Hop, rows: InstanceRows) -> Hop:
     if down:
         hop = _listed(hop, down)
         conclude = hop.fails if len(down) == len(rows) else hop.depends
-        remedy = (
-            "Start `proconsul connect envoy`. If it runs, the agent's log says what it waits for."
-        )
+        remedy = f"Start Envoy: {restart_sidecars(down)}. If it runs, the agent's log says what it waits for."
         return conclude("proxy-down", f"{len(down)} {of_all} do not listen.", remedy)
     if alone := _failing(rows, lambda check: check.check_id == catalog.SERF_CHECK_ID):
         reason = (

@@ -42,6 +42,12 @@ class Problem(ReportRecord, frozen=True):
     remedy: str = ""
     hop: str = ""
     part: str = ""
+    suspects: tuple[str, ...] = ()
+
+    @classmethod
+    def from_text(cls, cause: str, reason: str, remedy: str) -> Self:
+        """Returns a problem in whole sentences."""
+        return cls(cause, _sentence(reason), _sentence(remedy))
 
     @classmethod
     def of(cls, probe: Probe) -> Self:
@@ -51,7 +57,9 @@ class Problem(ReportRecord, frozen=True):
         # Errors of the network may begin with a name or an address, which must keep its case.
         if probe.hop == DialStage.DIAL.value or not reason.partition(" ")[0].isalpha():
             reason = f"The connection fails: {reason}"
-        return cls(probe.cause, _sentence(reason), _sentence(remedy), probe.hop, probe.part)
+        return cls(
+            probe.cause, _sentence(reason), _sentence(remedy), probe.hop, probe.part, probe.suspects
+        )
 
     @property
     def view(self) -> Freshness:

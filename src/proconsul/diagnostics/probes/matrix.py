@@ -32,6 +32,7 @@ _NEAR_CAUSES = {
     Cause.NO_GATEWAY.value,
     Cause.GATEWAY_REFUSED.value,
     Cause.GATEWAY_SILENT.value,
+    Cause.GATEWAY_AGENT_DOWN.value,
     Cause.GATEWAY_ROUTES_NOTHING.value,
 }
 """The route fails at its first gateway, which says nothing about the datacenter at its end."""
@@ -166,6 +167,10 @@ def _finding(
         return State.UNKNOWN if probe.cause in _NEAR_CAUSES else State.FAILS, Problem.of(probe)
     if failed := next((part for part in parts if part.state is State.FAILS), None):
         return State.DEGRADED, failed.problem
+    if observation.view is Freshness.LIVE and observation.probe_report:
+        for row in observation.probe_report.status.datacenters:
+            if own := [fault for fault in row.problems if fault.inbound or row is probe]:
+                return State.DEGRADED, Problem.of(own[0])
     if probe and observation.view in {Freshness.LIVE, Freshness.LIMITED}:
         return rows.WORKS
     is_lost = observation.view is Freshness.UNREACHABLE and probe is None

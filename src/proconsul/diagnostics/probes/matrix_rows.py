@@ -82,8 +82,8 @@ def round_trip_ms(probe: DatacenterProbe) -> float | None:
 
 def link_finding(probe: DatacenterProbe) -> Finding:
     """Evaluates the route from one datacenter to another."""
-    if not probe.reachable:
-        return State.FAILS, Problem.of(probe)
+    if faults := probe.outbound_faults():
+        return State.FAILS, Problem.of(faults[0])
     for part in (*(() if probe.is_direct else probe.local_gateways()), *probe.servers):
         if not part.reachable:
             return State.DEGRADED, Problem.of(part)

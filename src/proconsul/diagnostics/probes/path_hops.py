@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from msgspec.structs import replace
+
 from proconsul.diagnostics.explanation.report import Hop
 from proconsul.diagnostics.probes.findings import Problem
 from proconsul.federation.reports import Probe
@@ -34,7 +36,9 @@ _BEFORE_ANY_ANSWER = {
 
 def failed(hop: Hop, problem: Problem) -> Hop:
     """Returns the hop with this problem as its failure."""
-    return hop.fails(problem.cause, problem.reason, problem.remedy)
+    return replace(hop, suspects=problem.suspects).fails(
+        problem.cause, problem.reason, problem.remedy
+    )
 
 
 def connection_hops(probe: Probe, gateway: str, here: str, there: str) -> list[Hop]:

@@ -127,6 +127,8 @@ class PathTest:
             return failed(hop, Problem.of(probe))
         if probe.cause == Cause.NO_LEADER.value and not self._to.server:
             return failed(Hop("leader", there), Problem.of(probe))
+        if not self._to.server and (faults := probe.outbound_faults()):
+            return failed(Hop("federation", there), Problem.of(faults[0]))
         problem = (await self._client.peers(there)).problem
         if problem is None:
             return hop.works(f"{there} accepts the token of this request.")

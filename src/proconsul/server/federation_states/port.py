@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
@@ -39,6 +40,8 @@ if TYPE_CHECKING:
     from proconsul.federation.status import WanServer
     from proconsul.rpc.dialer import Dialer
 
+DIAL_BACK_FRESH_S = 1.0
+
 
 class FederationPort:
     """Implements `federation.ports.FederationServer` and `federation.status.StatusServer`."""
@@ -61,6 +64,7 @@ class FederationPort:
             # has its own counters, so that a diagnosis does not change the metrics
             self.connect = GatewayConnect(tls, GatewayTraffic())
         self.publishing_error = ""
+        self._dial_backs: dict[tuple[str, str], SingleFlight[str]] = {}
         self._report = SingleFlight.of_task(
             "federation-status", self._gather, context.spawn, fresh_s=0.0
         )
@@ -154,8 +158,36 @@ class FederationPort:
             is_own = meta is not None and meta.datacenter == self.datacenter
             if meta is not None and is_own == (meta.name == meta.node):
                 status = member.status.name.lower()
-                found.append(WanServer(meta.node, meta.datacenter, meta.address, status))
+                found.append(
+                    WanServer(meta.node, meta.datacenter, meta.address, status, meta.is_proconsul)
+                )
         return found
+
+    def join_error(self, datacenter: str) -> str:
+        return self._federation.join_errors.get(datacenter, "") if self._federation else ""
+
+    def applicants(self) -> Sequence[str]:
+        return self._federation.applicants() if self._federation else ()
+
+    async def dial_back(self, datacenter: str, node: str) -> str:
+        """Returns the cause for which our gateways do not lead to this server, or "".
+
+        Callers need no token. Only members of the WAN pool are dialled, each at most once a second.
+        """
+        await load("proconsul.federation.status")
+        from proconsul.federation.status import dial_back
+        from proconsul.federation.status_causes import Cause
+
+        wan, key = self._gossip.wan, (datacenter, node)
+        if wan is None or wan.member(f"{node}.{datacenter}") is None:
+            return Cause.UNKNOWN_DATACENTER.value
+        if key not in self._dial_backs:
+            known = self._dial_backs.items()
+            self._dial_backs = {(dc, n): work for (dc, n), work in known if wan.member(f"{n}.{dc}")}
+            self._dial_backs[key] = SingleFlight.of_task(
+                "dial-back", partial(dial_back, self, *key), self._context.spawn, DIAL_BACK_FRESH_S
+            )
+        return await self._dial_backs[key]
 
     def is_silent(self, datacenter: str) -> bool:
         return self._routes.outages.error(datacenter) is not None

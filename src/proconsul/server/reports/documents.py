@@ -16,7 +16,7 @@ from proconsul.domain.federation import ServerReport
 from proconsul.domain.golang.json import to_json
 from proconsul.federation import reports
 from proconsul.federation.replicator import ReplicationStatus, Replicator
-from proconsul.federation.status import GATEWAYS_MAX
+from proconsul.federation.status_probe import GATEWAYS_MAX
 from proconsul.federation.status_rows import rfc3339
 from proconsul.raft.node import RaftNode
 from proconsul.server.context import ServerContext

@@ -1,6 +1,6 @@
-"""`Internal.FederationSurvey` and `Internal.ServerDetails`, which Consul does not have.
+"""The endpoints for diagnoses, which Consul does not have.
 
-The caller may name the server that has to answer. These calls therefore do not use `rpc.forward`, which picks
+The caller may name the server that has to report. Reports therefore do not use `rpc.forward`, which picks
 any server, and might pick one of Consul. The name only selects among the servers that gossip knows.
 """
 
@@ -16,9 +16,12 @@ from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.domain.federation import (
     CANNOT_REPORT,
     UNKNOWN_SERVER,
+    DialBackRequest,
+    ServerClock,
     ServerReport,
     ServerReportRequest,
 )
+from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.replicator import Replicator
 from proconsul.raft.node import RaftNode
 from proconsul.rpc import methods
@@ -105,7 +108,7 @@ def reports(
     raft: RaftNode,
     views: RaftViews,
 ) -> Subsystem:
-    """Returns both endpoints. The code that makes the reports is loaded with the first request."""
+    """Returns the endpoints. The code that makes the reports is loaded with the first request."""
 
     async def make_probe_report() -> ServerReport:
         from proconsul.server.reports import documents
@@ -121,6 +124,12 @@ def reports(
 
         return documents.encoded(await documents.details(context, raft, views))
 
+    async def clock(_request: DCSpecificRequest, _call: Call) -> ServerClock:
+        return ServerClock(port.node, context.unix_ns() / 1e9)
+
+    async def dial_back(request: DialBackRequest, _call: Call) -> str:
+        return await port.dial_back(request.source_datacenter, request.source_node)
+
     probe_report = SingleFlight.of_task("probe-report", make_probe_report, context.spawn, FRESH_S)
     details = SingleFlight.of_task("server-details", make_details, context.spawn, FRESH_S)
     shared = {
@@ -129,7 +138,12 @@ def reports(
     }
     return Subsystem(
         [
-            Endpoint(method, Cost.EVERYBODY, partial(relay.answer, method, own))
-            for method, own in shared.items()
+            *(
+                Endpoint(method, Cost.EVERYBODY, partial(relay.answer, method, own))
+                for method, own in shared.items()
+            ),
+            # These have to work while tokens do not, and reveal no addresses.
+            Endpoint(methods.STATUS_CLOCK, Cost.POINT, clock, needs_token=False),
+            Endpoint(methods.STATUS_DIAL_BACK, Cost.EVERYBODY, dial_back, needs_token=False),
         ]
     )

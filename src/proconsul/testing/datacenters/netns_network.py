@@ -215,6 +215,15 @@ class NetnsNetwork:
         for gateway in gateways:
             self._insert(self._routers[datacenter], netns_rules.primary_gateway_rules(gateway))
 
+    def close_firewall(self) -> None:
+        """Leaves open only what docs/federation.md asks for, among the present hosts.
+
+        By default, clients may also dial the gateways of other datacenters, and gateways have all ports open.
+        """
+        for name, router in self._routers.items():
+            hosts = [host for host in self._hosts.values() if host.datacenter.name == name]
+            self._insert(router, netns_rules.closing_rules(hosts))
+
     def cut_wan(self, *, on: bool) -> None:
         """Drops all packets between datacenters silently."""
         argv = ["iptables", "-I" if on else "-D", "FORWARD", "-j", "DROP"]

@@ -73,6 +73,13 @@ def primary_gateway_rules(gateway: Host) -> list[str]:
     ]
 
 
+def closing_rules(hosts: Iterable[Host]) -> list[str]:
+    """Returns a router's rules that drop connections from clients, and to other ports than a gateway's."""
+    clients = [f"-s {host.lan}" for host in hosts if not (host.is_server or host.is_gateway)]
+    matches = ["! -p tcp", f"-p tcp ! --dport {GATEWAY_PORT}", *clients]
+    return [f"-A FORWARD -o wan {match} -m conntrack --ctstate NEW -j DROP" for match in matches]
+
+
 def wan_rules(hosts: Iterable[Host]) -> str:
     """Returns the rules of the WAN. `hosts` are those that other datacenters may reach."""
     forward = [rule for host in hosts for rule in wan_gateway_rules(host)]

@@ -42,8 +42,10 @@ async def facts_of(api: HttpApi, token: str) -> Callable[[MeshCall], Facts]:
     """Returns a function that makes the first facts about a call: permissions, default policy and time."""
     from proconsul.diagnostics.explanation.facts import Facts
 
+    await api.agent.require_verifiable(token)
     authorizer = await api.agent.access.authorizer(token)
     default_allows = (
         not api.agent.settings.identity.acls_enabled or api.config.default_policy_allows
     )
-    return lambda call: Facts(call, authorizer, default_allows, datetime.now(UTC))
+    home, node = api.config.datacenter, api.agent.settings.identity.node_name
+    return lambda call: Facts(call, authorizer, default_allows, datetime.now(UTC), home, node)

@@ -58,6 +58,7 @@ async def path(api: HttpApi, req: ApiRequest) -> Response:
 
 async def _operator_token(api: HttpApi, req: ApiRequest) -> str:
     token = api.token(req)
+    await api.agent.require_verifiable(token)
     await api.agent.access.require_operator_read(token)
     return token
 

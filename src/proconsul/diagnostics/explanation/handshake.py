@@ -1,0 +1,78 @@
+"""A TLS handshake with a proxy, which tests the route to it and its certificate.
+
+It shows no client certificate, so the proxy lets no data through to the application.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from enum import Enum, auto
+from typing import NamedTuple
+
+from proconsul.net.buffer import StreamError
+from proconsul.net.tcp import ConnectError, connect
+from proconsul.net.tls import client_handshake
+from proconsul.net.tls_errors import (
+    TlsClientCertificateError,
+    TlsEofError,
+    TlsError,
+    TlsProtocolError,
+    TlsTimeoutError,
+)
+from proconsul.runtime.workers import compute
+from proconsul.util.address import Address
+
+HANDSHAKE_S = 2.5
+
+
+class Handshake(NamedTuple):
+    """The proxy or gateway to dial, the name by which gateways route, and the trusted roots as PEM."""
+
+    address: Address
+    server_name: str
+    roots: str
+
+
+class Reach(Enum):
+    """How far a handshake got."""
+
+    NOT_CONNECTED = auto()
+    NOT_ANSWERED = auto()
+    BAD_CERTIFICATE = auto()
+    VERIFIED = auto()
+
+
+async def shake_hands(request: Handshake) -> tuple[Reach, str]:
+    """Returns the outcome and the error's text. Raises OSError or ValueError for unusable roots or names."""
+    context = await compute(_context, request.roots)
+    deadline = asyncio.get_running_loop().time() + HANDSHAKE_S
+    try:
+        raw = await connect(request.address, deadline)
+    except ConnectError as error:
+        return Reach.NOT_CONNECTED, str(error)
+    try:
+        await client_handshake(
+            raw, context, deadline=deadline, server_name=request.server_name or None
+        )
+    except (TlsEofError, TlsTimeoutError) as error:
+        return Reach.NOT_ANSWERED, str(error)
+    except (TlsClientCertificateError, TlsProtocolError) as error:
+        # In TLS 1.2, the proxy ends the handshake for lack of our certificate, after showing its own.
+        if isinstance(error, TlsProtocolError) and "alert handshake failure" not in str(error):
+            return Reach.NOT_ANSWERED, str(error)
+    except TlsError as error:
+        return Reach.BAD_CERTIFICATE, str(error).partition(" (")[0]  # the rest is advice for agents
+    except StreamError as error:
+        return Reach.NOT_ANSWERED, str(error)
+    finally:
+        raw.abort()
+    return Reach.VERIFIED, ""
+
+
+def _context(roots: str) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False  # a leaf has a SPIFFE ID instead
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in Envoy
+    context.load_verify_locations(cadata=roots)
+    return context

@@ -1,0 +1,230 @@
+"""Adds measurements to what the catalog says about a route: handshakes, clocks, and the servers' probes.
+
+The catalog does not know firewalls, hung proxies or leaf certificates. A handshake from this agent shows
+whether the route works. If it does not, the diagnosis of `federation status` says why. This does no I/O.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Sequence
+from itertools import combinations
+
+import msgspec
+from msgspec.structs import replace
+
+from proconsul.diagnostics.explanation.facts import Fact, Facts
+from proconsul.diagnostics.explanation.handshake import Handshake, Reach
+from proconsul.diagnostics.explanation.instances import (
+    InstanceRows,
+    catalog_gateways,
+    restart_sidecars,
+)
+from proconsul.diagnostics.explanation.intentions import intention_hop
+from proconsul.diagnostics.explanation.report import Hop, Verdict, shortened, worst
+from proconsul.diagnostics.probes.findings import Problem
+from proconsul.domain.catalog import CONNECT_PROXY
+from proconsul.domain.discovery_chain.types import DiscoveryTarget
+from proconsul.domain.federation import ServerReportRequest
+from proconsul.domain.mesh_rules import first_gateways
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.envoy.names import service_sni
+from proconsul.federation.reports import ProbeReport
+from proconsul.federation.status_causes import is_denial
+from proconsul.federation.status_faults import clock_skew, look_there, restart_agent
+from proconsul.rpc import methods
+from proconsul.util.address import Address, host_port
+
+DIALS_MAX = 3
+"""How many gateways or proxies are dialled for one hop."""
+_ROUTE_HOPS = frozenset({"local-gateway", "remote-gateway", "datacenter", "handshake"})
+
+
+def measure(
+    facts: Facts, target: DiscoveryTarget, hops: list[Hop], proxies: InstanceRows
+) -> list[Hop]:
+    """Returns the hops to a target with those that are measured. `proxies` are its healthy ones, if known."""
+    here, there = facts.call.datacenter, target.datacenter
+    if not facts.can_measure or any(
+        h.verdict is Verdict.FAILS and h.hop not in _ROUTE_HOPS for h in hops
+    ):
+        return hops
+    misses = facts.misses
+    if _verdict(hops) is not Verdict.FAILS:
+        hops = [*hops, *_to_destination(facts, target, proxies), *_to_source(facts)]
+    is_silent = bool(facts.roots(there).error)
+    causes = list(_clocks(facts, [here] if is_silent else [here, there]))
+    is_proven = facts.home == here and not any(hop.cause for hop in hops if hop.hop in _ROUTE_HOPS)
+    if here != there and not is_proven and facts.misses == misses:  # the probes may take seconds
+        if is_silent or first_gateways(target, here):
+            causes += _federation(facts, here, there)
+        if is_silent and not causes and facts.home != here:
+            causes += _federation(facts, facts.home, there)
+    # A cause comes before its symptoms, and is as certain as they are.
+    verdict = worst((Verdict.UNKNOWN, _verdict(hops)))
+    found = [replace(hop, verdict=verdict) for hop in causes if hop.hop != "probes"]
+    return [*found, *hops, *(hop for hop in causes if hop.hop == "probes")]
+
+
+def explain_silence(facts: Facts, hops: Sequence[Hop]) -> tuple[Hop, ...]:
+    """Puts the cause first if the source's datacenter does not answer this agent."""
+    here = facts.call.datacenter
+    if facts.can_measure and here != facts.home and hops[-1].cause == "no-answer":
+        return (
+            *(hop for hop in _federation(facts, facts.home, here) if hop.hop != "probes"),
+            *hops,
+        )
+    return tuple(hops)
+
+
+def explain_denial(facts: Facts, hop: Hop, service: str) -> Hop:
+    """Names replication as the cause if only an outdated copy of the intentions denies the call."""
+    here, there = facts.call.datacenter, hop.datacenter
+    if not facts.can_measure or hop.verdict is not Verdict.FAILS or here == there:
+        return hop
+    if intention_hop(facts, service, here, ()).verdict is not Verdict.WORKS:
+        return hop
+    report = _probe_report(facts, there).response
+    if (
+        error := next((row.last_error for row in report.replicas if row.last_error), "")
+        if report
+        else ""
+    ):
+        reason = f"{hop.reason} {here} allows it, but {there} cannot replicate: {shortened(error)}"
+        return hop.fails("replication", reason, f"For the remedy: {look_there(there)}.")
+    return hop
+
+
+def _verdict(hops: Sequence[Hop]) -> Verdict:
+    return worst(hop.verdict for hop in hops)
+
+
+def _probe_report(facts: Facts, datacenter: str) -> Fact:
+    found = facts.get(
+        methods.INTERNAL_FEDERATION_SURVEY, ServerReportRequest(datacenter=datacenter)
+    )
+    try:
+        return (
+            found
+            if found.error
+            else Fact(msgspec.json.decode(found.response.document, type=ProbeReport))
+        )
+    except msgspec.DecodeError as error:
+        return Fact(error=str(error))
+
+
+def _federation(facts: Facts, here: str, there: str) -> Iterator[Hop]:
+    """Yields the first fault that the servers of `here` find on the route to `there`."""
+    found = _probe_report(facts, here)
+    if found.error:
+        if is_denial(found.error) or facts.home != here:
+            yield found.unknown_hop(Hop("probes", here), "operator:read")
+        return
+    rows = filter(None, map(found.response.status.towards, (there, here)))
+    if fault := next((fault for row in rows for fault in row.outbound_faults()), None):
+        problem = Problem.of(fault)
+        hop = Hop("federation", there, suspects=problem.suspects)
+        yield hop.unknown(problem.cause, problem.reason, problem.remedy)
+
+
+def _clocks(facts: Facts, datacenters: Sequence[str]) -> Iterator[Hop]:
+    """Compares the clocks of a server in each datacenter, and of this agent. Consul's servers do not tell."""
+    ahead_s = []
+    for name in dict.fromkeys(datacenters):
+        found = facts.get(methods.STATUS_CLOCK, DCSpecificRequest(datacenter=name))
+        if not found.error:
+            ahead_s.append((found.response.node, found.response.unix_s - found.received_at))
+    for (ours, our_s), (theirs, their_s) in combinations([*ahead_s, (facts.node, 0.0)], 2):
+        if skew := clock_skew(ours, theirs, their_s - our_s):
+            problem = Problem.from_text(skew.cause.value, skew.reason, skew.remedy)
+            yield Hop("clocks", datacenters[-1]).unknown(
+                problem.cause, problem.reason, problem.remedy
+            )
+            return
+
+
+def _to_destination(facts: Facts, target: DiscoveryTarget, proxies: InstanceRows) -> Iterator[Hop]:
+    """Dials what the source's sidecar dials. An agent in the target's datacenter tests the last part only."""
+    here, there, roots = (
+        facts.call.datacenter,
+        target.datacenter,
+        facts.roots(facts.call.datacenter),
+    )
+    if roots.error or target.external or facts.home not in (here, there):
+        return
+    first, rows = first_gateways(target, here), proxies
+    if first:
+        first = first if facts.home == here else there
+        gateways = catalog_gateways(facts, first).response
+        rows = [row for row in (gateways and gateways.nodes) or () if not row.is_critical]
+    name = service_sni(
+        target.service, there, roots.response.trust_domain, subset=target.service_subset
+    )
+    addresses = [row.best_address(wan=(first or there) != facts.home) for row in rows[:DIALS_MAX]]
+    hop = _dial(facts, Hop("handshake", there), addresses, name, proxies)
+    if hop and hop.cause == "not-connected" and first not in ("", facts.home):
+        mode = 'If only gateways may cross the firewall, set MeshGateway.Mode = "local".'
+        hop = replace(hop, remedy=f"{mode} {hop.remedy}")
+    if hop and hop.cause == "proxy-silent" and first:
+        other = (
+            f"Otherwise allow TCP from the gateways of {there} to the proxy, and give their token "
+            f"service:read on {shlex.quote(target.service)}."
+        )
+        hop = replace(hop, remedy=f"{hop.remedy} {other}")
+    yield from filter(None, [hop])
+
+
+def _to_source(facts: Facts) -> Iterator[Hop]:
+    """A sidecar shows the same certificate to its callers as to its upstreams."""
+    call = facts.call
+    found = facts.instances(call.source, call.datacenter, connect=True).response
+    if facts.home != call.datacenter or found is None:
+        return
+    rows = [
+        row
+        for row in found.nodes or ()
+        if row.service.kind == CONNECT_PROXY and not row.is_critical
+    ]
+    addresses = [row.best_address(wan=False) for row in rows[:DIALS_MAX]]
+    hop = _dial(facts, Hop("source", call.datacenter), addresses, "", rows)
+    if hop and hop.cause not in ("", "not-connected"):  # the call does not need this port
+        yield hop
+
+
+def _dial(
+    facts: Facts, hop: Hop, addresses: Sequence[Address], name: str, proxies: InstanceRows
+) -> Hop | None:
+    """Evaluates the handshake that got furthest, since Envoy tries other addresses, too."""
+    roots = facts.roots(facts.call.datacenter).response
+    if not addresses or not roots or not roots.roots:
+        return None
+    pem = "\n".join(root.root_cert for root in roots.roots)
+    results = [(facts.handshake(Handshake(at, name, pem)), host_port(at)) for at in addresses]
+    if failed := next((found for found, _ in results if found.error), None):
+        return failed.unknown_hop(hop)
+    best, address = max(results, key=lambda result: result[0].response[0].value)
+    reach, error = best.response
+    conclude = hop.fails if len(proxies) <= 1 else hop.unknown  # other proxies may work
+    match reach:
+        case Reach.VERIFIED:
+            return hop.works(
+                f"A proxy answers {facts.node} through {address} with a valid certificate."
+            )
+        case Reach.NOT_CONNECTED:
+            remedy = (
+                f"Start the proxy at {address}, allow TCP to it, or ask the caller's own agent."
+            )
+            return hop.unknown("not-connected", f"{facts.node} cannot connect: {error}", remedy)
+        case Reach.NOT_ANSWERED:
+            reason = f"No proxy answers a TLS handshake through {address}: {error}"
+            return conclude(
+                "proxy-silent",
+                reason,
+                f"If the proxy is down or hangs: {restart_sidecars(proxies)}.",
+            )
+        case _:
+            nodes = [row.node.node for row in proxies[:DIALS_MAX]] or ["its node"]
+            reason = f"The proxy behind {address} has no valid certificate: {error}"
+            return conclude(
+                "leaf-invalid", reason, f"For a new certificate: {restart_agent(nodes)}."
+            )

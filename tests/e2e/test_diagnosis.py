@@ -1,0 +1,33 @@
+"""Behind the documented firewall, the common faults are named, and their remedies work."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+from e2e_support import settles
+from fault_site import SPEC, Site
+from fault_table import COMMON, Fault, all_works, prove
+
+from proconsul.testing.worlds import Worlds
+
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400)]
+
+
+@pytest.fixture(scope="module")
+def site(worlds: Worlds) -> Iterator[Site]:
+    with worlds(SPEC) as world:
+        all_works(site := Site(world))
+        yield site
+
+
+def test_a_secondary_counts_its_one_gateway_once(site: Site) -> None:
+    @settles
+    def both_rows_have_one() -> None:
+        done = site.run(site.world.host("dc2-s1"), "proconsul federation status")
+        assert done.stdout.count(" 1 of 1 work ") == 2, done.stdout
+
+
+@pytest.mark.parametrize("fault", COMMON, ids=Fault.name)
+def test_the_cause_is_named_and_the_remedy_works(site: Site, fault: Fault) -> None:
+    prove(site, fault)
