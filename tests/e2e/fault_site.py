@@ -19,7 +19,7 @@ from uuid import uuid4
 from e2e_support import settles
 
 from proconsul.cli.envoy.bootstrap import find_envoy
-from proconsul.testing.datacenters import netns
+from proconsul.testing.datacenters import netns, proof
 from proconsul.testing.datacenters.mesh import Mesh, upstream
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
 from proconsul.testing.datacenters.spec import AclSpec, DatacenterSpec, Host, WorldSpec
@@ -38,6 +38,7 @@ class Site:
     def __init__(self, world: World) -> None:
         assert isinstance(world.network, NetnsNetwork)
         world.network.close_firewall()
+        proof.ready(world, WAIT_TIMEOUT_S)
         self.world, self.mesh = world, Mesh(world)
         self.proxies = {host.name: world.envoy(host) for host in world.gateways()}
         self.tokens = {node: self.mesh.token("mesh-gateway") for node in self.proxies}
@@ -148,7 +149,7 @@ class Operator:
         """Runs a diagnosis, and carries out the remedy that it prints."""
         done = self._site.run(host, line)
         print(f"{host.name}$ {line}\n{done.stdout}{done.stderr}")
-        remedies = re.findall(r"what to do: (.*(?:\n +If .*)*)", done.stdout) or [done.stderr]
+        remedies = re.findall(r"\n  what to do: (.*(?:\n +If .*)*)", done.stdout) or [done.stderr]
         remedy = remedies[-1 if "mesh why" in line else 0]
         sentences = re.split(r"\.\s+(?=[A-Z])", remedy)
         alternatives = ("If ", "Otherwise ", "To narrow")

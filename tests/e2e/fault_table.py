@@ -174,7 +174,8 @@ OUTSIDE = "unreachable-from-outside wrong-wan-address firewall"
 BLOCKED = "gateway-lacks-route firewall old-routes"
 SERVERS, TOKEN, KEY = "remote-servers-unreachable", "gateway-token", "gossip-key"
 REFUSED, HUNG, AGENT = "gateway-refused", "gateway-silent", "gateway-agent-down"
-FOREIGN, HIDDEN = "certificate-of-unknown-authority", "servers-not-exposed"
+FOREIGN, NAMELESS = "certificate-of-unknown-authority", "certificate-lacks-name"
+HIDDEN = "servers-not-exposed"
 
 # fmt: off
 COMMON = (
@@ -206,7 +207,7 @@ OTHERS = (
     Fault(wrong_gossip_key, "dc2-s1", (KEY, KEY), (ANY, KEY)),
     Fault(expire_certificate, "dc2-s1", ("certificate-expired", "our-certificate-expired"), (ANY, ANY)),
     Fault(foreign_certificate, "dc2-s1", (FOREIGN, f"our-{FOREIGN}"), (ANY, ANY)),
-    Fault(nameless_certificate, "dc2-s1", ("certificate-lacks-name", "no-return-route"), (ANY, OK), "", "dc2"),
+    Fault(nameless_certificate, "dc2-s1", (NAMELESS, "no-return-route"), (ANY, OK), "", "dc2"),
     # These two change the world for good.
     Fault(lose_quorum, "dc2-s1", ("no-leader",) * 2, (ANY, ANY)),
     Fault(delete_replication_token, "dc2-s1", (ANY, "acl"), (OK, OK), asks="dc2"),

@@ -23,7 +23,7 @@ def site(worlds: Worlds) -> Iterator[Site]:
 
 def test_both_sides_name_the_gossip_key_of_a_datacenter_that_never_joined(worlds: Worlds) -> None:
     stranger = DatacenterSpec("dc2", agent_config={"encrypt": WRONG_KEY})
-    with worlds(WorldSpec((DatacenterSpec("dc1"), stranger)), ready_s=0) as world:
+    with worlds(WorldSpec((DatacenterSpec("dc1"), stranger))) as world:
         for server in world.servers():
             status_shows(world, server, 1, "(gossip-key)", "on every agent of dc2")
 

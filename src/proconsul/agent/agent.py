@@ -289,7 +289,8 @@ class Agent:
             f"no token can be checked, because the servers of {identity.primary_datacenter} are not "
             f"reachable{cause}. For the remedy: on a server of {identity.datacenter}, run `proconsul "
             "federation status -token <recovery token>`. That is `acl.tokens.agent_recovery` in its "
-            "configuration; if it has none, set it to a random secret and restart the agent"
+            "configuration, which `setup` saves in /etc/proconsul/tokens/recovery. If there is none, "
+            "set it to a random secret and restart the agent"
         )
 
     async def federation_status(self, token: str) -> Mapping[str, Any]:

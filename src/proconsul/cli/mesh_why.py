@@ -72,8 +72,9 @@ COMMAND: Command = Command(
 Usage: proconsul mesh why [options] SOURCE DESTINATION
 
   Shows hop by hop how a call from a service or an ingress gateway would travel, where
-  it would fail, and what to do about it. No call is made. The exit status is 0 if
-  calls work, 1 if they fail, 2 if that is not known, and 3 if it depends on the call.
+  it would fail, and what to do about it. It makes TLS handshakes, but no call. The exit
+  status is 0 if calls work, 1 if they fail, 2 if that is not known, and 3 if it
+  depends on the call.
 
       $ proconsul mesh why web api
       $ proconsul mesh why -datacenter dc2 -json web api""",

@@ -51,7 +51,6 @@ from proconsul.federation.status_causes import (
 from proconsul.federation.status_datacenter import DatacenterStatus
 from proconsul.federation.status_probe import GATEWAYS_MAX, FederationProber
 from proconsul.federation.status_rows import replication_json
-from proconsul.gossip.targets import is_encryption_mismatch
 from proconsul.rpc.dialer import Dialer
 from proconsul.runtime.scope import run_concurrently
 from proconsul.util.defaults import STATUS_S
@@ -204,8 +203,6 @@ async def dial_back(server: StatusServer, datacenter: str, node: str) -> str:
     locator = server.locator
     if locator is None or server.connect is None:
         return ""
-    if is_encryption_mismatch(server.join_error(datacenter)):
-        return Cause.GOSSIP_KEY.value
     if not locator.has_gateways(datacenter):
         return Cause.GATEWAY_LACKS_ROUTE.value
     deadline = asyncio.get_running_loop().time() + STATUS_S

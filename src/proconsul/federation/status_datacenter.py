@@ -247,6 +247,11 @@ class DatacenterStatus:
         if self._uses_gateways and not self._used:
             return self._local_failure(home)
         if self._members:
+            if failure.cause is Cause.RPC:
+                remedy = (
+                    "new connections work, so ask again in a few seconds. If it stays, read the log"
+                )
+                failure = replace(failure, remedy=remedy)
             return (self._uses_gateways and self._local_failure(home)) or failure
         return Failure(
             DialStage.UNKNOWN_DATACENTER,

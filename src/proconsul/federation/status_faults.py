@@ -66,7 +66,8 @@ class GatewayGroup(Struct, frozen=True):
             words = shlex.join(("-service", service.service, *proxy_id, "-address", lan))
             steps.append(
                 f"on {row.node.node}, restart the gateway as "
-                f"`{command} {words} -wan-address {wan or shlex.quote(registered)}`"
+                f"`{command} {words} -wan-address {wan or shlex.quote(registered)}` "
+                "(under systemd, by its unit proconsul-gateway)"
             )
         return "; ".join(steps) or (
             f"start the gateway of {self.datacenter} as "

@@ -116,7 +116,7 @@ def test_the_table_and_what_explains_it(capsys: pytest.CaptureFixture[str]) -> N
     assert "Seen from s1 in dc2 (secondary, leader)" in text
     row = next(line for line in text.splitlines() if line.startswith("dc1 (primary)"))
     assert row.split() == [
-        "dc1", "(primary)", "NO", "-", "-", "1", "alive,", "1", "failed", "1", "of", "2", "work",
+        "dc1", "(primary)", "NO", "-", "-", "1", "alive,", "1", "failed", "1", "of", "1", "work",
         "TLS",
     ]  # fmt: skip
     for part in (

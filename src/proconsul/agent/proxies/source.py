@@ -174,7 +174,8 @@ class ProxySource:
         except ProxyDeniedError:
             if isinstance(last, MeshGatewaySnapshot):
                 # Envoy keeps its routes, and would go on saying that it is ready
-                yield await _build(proxy, replace(last, banner=Banner.TOKEN_REFUSED), assembly)
+                refused = replace(last, banner=Banner.TOKEN_REFUSED)
+                yield await compute(mesh_gateway_resources, refused, assembly)
                 await asyncio.sleep(LAST_PUSH_S)
             raise
         finally:

@@ -30,7 +30,10 @@ def render(report: dict[str, Any]) -> Iterator[str]:
     yield f"Route: {report['Route']}"
     if promotion := report.get("Promotion"):
         yield from _promotion(promotion)
-    yield from _replication(report["Replication"])
+    is_cut = any(
+        row["Primary"] and row.get("Cause", "acl") != "acl" for row in report["Datacenters"]
+    )
+    yield from _replication(report["Replication"], is_cut=is_cut)
     for certificate in report.get("Certificates", ()):
         if certificate["EndsSoon"]:
             yield f"Certificate of {certificate['Use']} ends at {certificate['ValidUntil']}"
@@ -59,7 +62,8 @@ def _promotion(status: dict[str, Any]) -> Iterator[str]:
         yield "  what to do: review them with `proconsul federation conflicts`"
 
 
-def _replication(status: dict[str, Any] | None) -> Iterator[str]:
+def _replication(status: dict[str, Any] | None, *, is_cut: bool) -> Iterator[str]:
+    """If the primary is cut off, its row has the one remedy that helps."""
     if status is None:
         return
     problems = status.get("Problems")
@@ -77,7 +81,8 @@ def _replication(status: dict[str, Any] | None) -> Iterator[str]:
     for problem in problems or ():
         yield f"  NOT IN SYNC with the primary: {', '.join(problem['Kinds'])}"
         yield f"    {problem['Reason']}"
-        yield f"    what to do: {problem['Remedy']}"
+        if not is_cut:
+            yield f"    what to do: {problem['Remedy']}"
     if problems is None and status["Running"] and status["LastError"]:  # from an older server
         yield f"  last error: {status['LastError']}"
         if status["Remedy"]:
@@ -121,6 +126,7 @@ def _details(row: dict[str, Any]) -> Iterator[str]:
         for gateway in row["Gateways"]
     ]
     lines += [columnize(table)] if table else []
+    shown_reasons = {failure.get("Reason", "") for failure in failures}
     for server in row["Servers"]:
         if server["Reachable"] and server["Status"] == "alive":
             continue
@@ -128,9 +134,8 @@ def _details(row: dict[str, Any]) -> Iterator[str]:
         lines.append(
             f"  server {server['Node']} at {server['Address']}: {server['Status']}, {state}"
         )
-        if server.get("Reason") != row.get("Reason"):
+        if server.get("Reason") not in shown_reasons:
             lines += _failure(server, "    ")
-    shown_reasons = {failure.get("Reason", "") for failure in failures}
     for gateway in row["Gateways"]:
         if not gateway["Reachable"] and not any(
             gateway["Reason"] in text for text in shown_reasons

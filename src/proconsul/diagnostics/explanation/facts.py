@@ -6,6 +6,7 @@ before it runs `diagnose` again. The requests are those that `agent/proxies/fetc
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, NamedTuple
@@ -67,6 +68,8 @@ class Facts:
     home: str = ""
     node: str = ""
     """The datacenter and the name of that agent. Without them, nothing is measured."""
+    sidecars: Mapping[str, Authorizer | None] = field(default_factory=dict)
+    """The permissions of that agent's sidecars of the source, by their IDs; None for an unknown token."""
     can_measure: bool = False
     """True once the servers' responses are complete, since they decide what is worth measuring."""
     misses: int = 0

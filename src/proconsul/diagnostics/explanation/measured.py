@@ -51,7 +51,7 @@ def measure(
         return hops
     misses = facts.misses
     if _verdict(hops) is not Verdict.FAILS:
-        hops = [*hops, *_to_destination(facts, target, proxies), *_to_source(facts)]
+        hops = [*hops, *_to_destination(facts, target, proxies), *_to_source(facts, target)]
     is_silent = bool(facts.roots(there).error)
     causes = list(_clocks(facts, [here] if is_silent else [here, there]))
     is_proven = facts.home == here and not any(hop.cause for hop in hops if hop.hop in _ROUTE_HOPS)
@@ -174,7 +174,7 @@ def _to_destination(facts: Facts, target: DiscoveryTarget, proxies: InstanceRows
     yield from filter(None, [hop])
 
 
-def _to_source(facts: Facts) -> Iterator[Hop]:
+def _to_source(facts: Facts, target: DiscoveryTarget) -> Iterator[Hop]:
     """A sidecar shows the same certificate to its callers as to its upstreams."""
     call = facts.call
     found = facts.instances(call.source, call.datacenter, connect=True).response
@@ -185,6 +185,19 @@ def _to_source(facts: Facts) -> Iterator[Hop]:
         for row in found.nodes or ()
         if row.service.kind == CONNECT_PROXY and not row.is_critical
     ]
+    for row in rows:
+        if row.node.node == facts.node and row.service.id in facts.sidecars:
+            authorizer = facts.sidecars[row.service.id]
+            if not (
+                authorizer and authorizer.service_read(target.service) and authorizer.node_read("")
+            ):
+                yield Hop("source", call.datacenter).unknown(
+                    "proxy-token",
+                    f"The token of {row.service.id} is unknown, or may not read {target.service} and all "
+                    "nodes, so the sidecar's endpoints may be old or missing.",
+                    f"Run `proconsul acl token create -service-identity {shlex.quote(call.source)}`, and "
+                    f"use that token on {facts.node} to register the service and to start its Envoy.",
+                )
     addresses = [row.best_address(wan=False) for row in rows[:DIALS_MAX]]
     hop = _dial(facts, Hop("source", call.datacenter), addresses, "", rows)
     if hop and hop.cause not in ("", "not-connected"):  # the call does not need this port

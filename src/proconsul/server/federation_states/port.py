@@ -24,6 +24,7 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.gateway_connect import GatewayConnect, GatewayTraffic
 from proconsul.federation.replication import federation_state_replicator
 from proconsul.federation.replicator import ReplicationStatus
+from proconsul.gossip.targets import is_encryption_mismatch
 from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
@@ -178,6 +179,8 @@ class FederationPort:
         from proconsul.federation.status import dial_back
         from proconsul.federation.status_causes import Cause
 
+        if is_encryption_mismatch(self.join_error(datacenter)):
+            return Cause.GOSSIP_KEY.value
         wan, key = self._gossip.wan, (datacenter, node)
         if wan is None or wan.member(f"{node}.{datacenter}") is None:
             return Cause.UNKNOWN_DATACENTER.value

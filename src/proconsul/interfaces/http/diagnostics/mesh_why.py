@@ -34,11 +34,11 @@ async def why(api: HttpApi, req: ApiRequest) -> Response:
     if max(map(len, call)) > NAME_CHARS_MAX:
         raise bad_request(f"Bad request: a name has more than {NAME_CHARS_MAX} characters")
     token = api.token(req)
-    facts = await facts_of(api, token)
+    facts = await facts_of(api, token, call.source)
     return api.json(req, await explain(facts(call), token, api.agent.rpc))
 
 
-async def facts_of(api: HttpApi, token: str) -> Callable[[MeshCall], Facts]:
+async def facts_of(api: HttpApi, token: str, source: str) -> Callable[[MeshCall], Facts]:
     """Returns a function that makes the first facts about a call: permissions, default policy and time."""
     from proconsul.diagnostics.explanation.facts import Facts
 
@@ -47,5 +47,15 @@ async def facts_of(api: HttpApi, token: str) -> Callable[[MeshCall], Facts]:
     default_allows = (
         not api.agent.settings.identity.acls_enabled or api.config.default_policy_allows
     )
+    agent = api.agent
+    sidecars = {
+        key: await agent.access.try_authorizer(
+            agent.local.service_token(key) or agent.tokens.default
+        )
+        for key, service in agent.local.services().items()
+        if source and service.proxy.destination_service_name == source
+    }
     home, node = api.config.datacenter, api.agent.settings.identity.node_name
-    return lambda call: Facts(call, authorizer, default_allows, datetime.now(UTC), home, node)
+    return lambda call: Facts(
+        call, authorizer, default_allows, datetime.now(UTC), home, node, sidecars
+    )

@@ -52,7 +52,7 @@ async def path(api: HttpApi, req: ApiRequest) -> Response:
         raise bad_request(f"Bad request: name two ends with ?from= and ?to=; {error}") from None
     token = api.token(req) if source.service and to.service else await _operator_token(api, req)
     client = ProbeClient(api.agent.rpc, token, api.config.datacenter)
-    test = PathTest(source, to, client, await facts_of(api, token))
+    test = PathTest(source, to, client, await facts_of(api, token, source.service))
     return api.json(req, await test.run())
 
 
