@@ -27,7 +27,11 @@ from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
 from proconsul.testing.datacenters.world import World
 
 ACL = AclSpec()
-SPEC = WorldSpec((DatacenterSpec("dc1", clients=1), DatacenterSpec("dc2", clients=1)), acl=ACL)
+SPEC = WorldSpec(
+    (DatacenterSpec("dc1", clients=1), DatacenterSpec("dc2", clients=1)),
+    acl=ACL,
+    agent_config={"ui": True},
+)
 RECOVERY_TOKEN = str(uuid4())
 OTHER = {"dc1": "dc2", "dc2": "dc1"}
 

@@ -266,7 +266,6 @@ def _check(
             wrong.append(f"{path} on {node} says {future.result()}, and not {wanted}")
         if call and OK in future.result() and not real[call].result():
             wrong.append(f"{path} on {node} says that a failing call works")
-    print("DBG", datetime.now(UTC).strftime("%M:%S"), wrong)
     assert not wrong, "\n".join(wrong)
 
 
@@ -283,18 +282,8 @@ def all_works(site: Site) -> None:
 def prove(site: Site, fault: Fault) -> None:
     """Injects the fault, waits for its diagnosis, and repairs it by the printed remedy."""
     fault.inject(site, site.world.host(fault.host))
-    import time
-
-    end = time.time() + 30  # DBGSTART
-    while True:
-        try:
-            _check(site, fault.status, fault.why, dict.fromkeys(fault.breaks.split(), False))
-            break
-        except AssertionError as e:
-            time.sleep(1)
-            if time.time() > end:
-                print("WRONG", fault.name(), e)
-                break
+    failing = dict.fromkeys(fault.breaks.split(), False)
+    settles(lambda: _check(site, fault.status, fault.why, failing))
     command = "mesh why web api" if fault.status == (OK, OK) else "federation status"
     Operator(site, fault.finds).follow(site.world.servers(fault.asks)[0], f"proconsul {command}")
     all_works(site)

@@ -1,15 +1,17 @@
-"""The whole table of faults in one world, and a datacenter that has never joined."""
+"""The whole table of faults in one world, and faults that need other datacenters or services."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
 import pytest
-from e2e_support import status_shows
-from fault_site import SPEC, Site
-from fault_table import COMMON, OTHERS, WRONG_KEY, Fault, all_works, prove
+from console_browser import chromium, tab
+from e2e_support import settles, status_shows
+from fault_site import ACL, SPEC, Site
+from fault_table import COMMON, OTHERS, WRONG_KEY, Fault, all_works, prove, wrong_wan_address
 
-from proconsul.testing.worlds import DatacenterSpec, Worlds, WorldSpec
+from proconsul.testing.datacenters.mesh import upstream
+from proconsul.testing.worlds import DatacenterSpec, NetnsNetwork, Worlds, WorldSpec, world_spec
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(400)]
 
@@ -26,6 +28,59 @@ def test_both_sides_name_the_gossip_key_of_a_datacenter_that_never_joined(worlds
     with worlds(WorldSpec((DatacenterSpec("dc1"), stranger))) as world:
         for server in world.servers():
             status_shows(world, server, 1, "(gossip-key)", "on every agent of dc2")
+
+
+def test_one_secondary_tells_dead_servers_of_another_from_a_dead_gateway(worlds: Worlds) -> None:
+    with worlds(world_spec(3)) as world:
+        assert isinstance(world.network, NetnsNetwork)
+        world.network.close_firewall()
+        status_shows(world, here := world.host("dc2-s1"), 0, "dc3")
+        world.agent(world.host("dc3-s1")).kill()
+        status_shows(world, here, 1, "(remote-servers-unreachable)", "on dc3-s1")
+        world.envoy(world.host("dc3-g1")).kill()
+        status_shows(world, here, 1, "(remote-gateway-unreachable)", "on dc3-g1")
+
+
+def _says(site: Site, source: str, *words: str) -> None:
+    @settles
+    def the_words_are_printed() -> None:
+        done = site.run(site.world.host("dc1-c1"), f"proconsul mesh why {source} api")
+        assert all(word in done.stdout for word in words), done.stdout
+
+
+def test_the_firewall_stops_a_sidecar_that_dials_the_remote_gateway(site: Site) -> None:
+    site.mesh.intention("direct", "api", "allow")
+    direct = site.mesh.service(
+        site.world.host("dc1-c1"), "direct", upstream("api", "dc2", "remote")
+    )
+    _says(site, "direct", "(not-connected)", 'MeshGateway.Mode = "local"')
+    direct.is_refused("api")
+    site.mesh.remove(direct)
+
+
+def test_the_deleted_token_of_a_sidecar_is_named_by_its_agent(site: Site) -> None:
+    site.mesh.intention("orphan", "api", "allow")
+    orphan = site.mesh.service(site.world.host("dc1-c1"), "orphan", upstream("api", "dc2", "local"))
+    _says(site, "orphan", "Calls work.")
+    for token in site.mesh.primary.get("/v1/acl/tokens"):
+        if "orphan" in str(token.get("ServiceIdentities")):
+            site.mesh.primary.delete(f"/v1/acl/token/{token['AccessorID']}")
+    _says(site, "orphan", "(proxy-token)")
+    site.mesh.remove(orphan)
+
+
+def test_the_console_shows_a_wrong_wan_address_with_its_remedy(site: Site) -> None:
+    gateway, server = site.world.host("dc2-g1"), site.world.host("dc2-s1")
+    with chromium() as browser, tab(browser, site.world.url(server), ACL.master) as console:
+        wrong_wan_address(site, gateway)
+        console.visit("federation")
+        console.shows("Return route")
+        console.shows("do not reach it at 192.0.2.99:8443")
+        console.shows("-wan-address <WAN address>")
+        console.visit("path-test?from=service:web@dc1&to=service:api@dc2")
+        console.tests_path("the WAN address is wrong")
+    site.start_gateway(gateway, "-expose-servers", f"-wan-address={gateway.wan}:8443")
+    all_works(site)
 
 
 @pytest.mark.parametrize("fault", [*COMMON, *OTHERS], ids=Fault.name)

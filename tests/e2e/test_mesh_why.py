@@ -27,7 +27,7 @@ def test_the_verdict_agrees_with_real_calls(worlds: Worlds) -> None:
     acl = AclSpec()
     with worlds(world_spec(2, acl=acl)) as world:
         mesh, here, there = Mesh(world), world.host("dc1-g1"), world.host("dc2-g1")
-        agent = world.api(here)
+        agent = world.api(here, 30.0)
         remote = mesh.service(there, "api", instance="remote")
         mesh.service(here, "api", instance="local")
         web = mesh.service(here, "web", upstream("api", "dc2", mode="local"))
@@ -50,7 +50,7 @@ def test_the_verdict_agrees_with_real_calls(worlds: Worlds) -> None:
 
         world.kill_host(world.host("dc2-s1"))
         world.kill_host(there)
-        _says(agent, "unknown", "datacenter-silent")
+        _says(agent, "fails", "remote-gateway-unreachable")
 
         mesh.configure("service-resolver", "api", Failover={"*": {"Datacenters": ["dc1"]}})
         web.reaches("api", "local")

@@ -144,7 +144,9 @@ class FederationProber:
 
     async def _banner(self, gateway: Gateway, datacenter: str) -> Banner | None:
         async with self._slots:
-            until = self._until(self._timeout_s(datacenter))
+            until = self._until(
+                min(PROBE_S, 2 * self._timeout_s(datacenter))
+            )  # it decides the cause
             try:
                 async with asyncio.timeout_at(until):
                     stream = await tcp.connect(gateway.address, until)

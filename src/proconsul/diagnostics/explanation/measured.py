@@ -144,23 +144,17 @@ def _clocks(facts: Facts, datacenters: Sequence[str]) -> Iterator[Hop]:
 
 
 def _to_destination(facts: Facts, target: DiscoveryTarget, proxies: InstanceRows) -> Iterator[Hop]:
-    """Dials what the source's sidecar dials. An agent in the target's datacenter tests the last part only."""
-    here, there, roots = (
-        facts.call.datacenter,
-        target.datacenter,
-        facts.roots(facts.call.datacenter),
-    )
-    if roots.error or target.external or facts.home not in (here, there):
+    """Dials what the source's sidecar dials. An agent in another datacenter uses the gateways there."""
+    here, there = facts.call.datacenter, target.datacenter
+    first = first_gateways(target, here)
+    if target.external or not (first or facts.home in (here, there)):
         return
-    first, rows = first_gateways(target, here), proxies
     if first:
-        first = first if facts.home == here else there
-        gateways = catalog_gateways(facts, first).response
-        rows = [row for row in (gateways and gateways.nodes) or () if not row.is_critical]
-    name = service_sni(
-        target.service, there, roots.response.trust_domain, subset=target.service_subset
-    )
-    addresses = [row.best_address(wan=(first or there) != facts.home) for row in rows[:DIALS_MAX]]
+        first = first if facts.home == here else facts.home
+        addresses = _gateways(facts, first)
+    else:
+        addresses = [row.best_address(wan=there != facts.home) for row in proxies[:DIALS_MAX]]
+    name = _server_name(facts, target.service, there, target.service_subset)
     hop = _dial(facts, Hop("handshake", there), addresses, name, proxies)
     if hop and hop.cause == "not-connected" and first not in ("", facts.home):
         mode = 'If only gateways may cross the firewall, set MeshGateway.Mode = "local".'
@@ -178,7 +172,7 @@ def _to_source(facts: Facts, target: DiscoveryTarget) -> Iterator[Hop]:
     """A sidecar shows the same certificate to its callers as to its upstreams."""
     call = facts.call
     found = facts.instances(call.source, call.datacenter, connect=True).response
-    if facts.home != call.datacenter or found is None:
+    if found is None:
         return
     rows = [
         row
@@ -186,7 +180,10 @@ def _to_source(facts: Facts, target: DiscoveryTarget) -> Iterator[Hop]:
         if row.service.kind == CONNECT_PROXY and not row.is_critical
     ]
     for row in rows:
-        if row.node.node == facts.node and row.service.id in facts.sidecars:
+        if (call.datacenter, row.node.node) == (
+            facts.home,
+            facts.node,
+        ) and row.service.id in facts.sidecars:
             authorizer = facts.sidecars[row.service.id]
             if not (
                 authorizer and authorizer.service_read(target.service) and authorizer.node_read("")
@@ -199,9 +196,25 @@ def _to_source(facts: Facts, target: DiscoveryTarget) -> Iterator[Hop]:
                     f"use that token on {facts.node} to register the service and to start its Envoy.",
                 )
     addresses = [row.best_address(wan=False) for row in rows[:DIALS_MAX]]
-    hop = _dial(facts, Hop("source", call.datacenter), addresses, "", rows)
+    if facts.home != call.datacenter:
+        addresses = (
+            _gateways(facts, facts.home) if rows and first_gateways(target, call.datacenter) else []
+        )
+    name = _server_name(facts, call.source, call.datacenter)
+    hop = _dial(facts, Hop("source", call.datacenter), addresses, name, rows)
     if hop and hop.cause not in ("", "not-connected"):  # the call does not need this port
         yield hop
+
+
+def _gateways(facts: Facts, datacenter: str) -> list[Address]:
+    found = catalog_gateways(facts, datacenter).response
+    rows = [row for row in (found and found.nodes) or () if not row.is_critical]
+    return [row.best_address(wan=datacenter != facts.home) for row in rows[:DIALS_MAX]]
+
+
+def _server_name(facts: Facts, service: str, datacenter: str, subset: str = "") -> str:
+    roots = facts.roots(facts.call.datacenter).response
+    return service_sni(service, datacenter, roots.trust_domain if roots else "", subset=subset)
 
 
 def _dial(
@@ -218,6 +231,9 @@ def _dial(
     best, address = max(results, key=lambda result: result[0].response[0].value)
     reach, error = best.response
     conclude = hop.fails if len(proxies) <= 1 else hop.unknown  # other proxies may work
+    if reach is Reach.NOT_ANSWERED and facts.home not in (facts.call.datacenter, hop.datacenter):
+        reason = f"No proxy answers from {facts.home}, but the call takes another route: {error}"
+        return hop.unknown("proxy-silent", reason, f"Ask an agent of {facts.call.datacenter}.")
     match reach:
         case Reach.VERIFIED:
             return hop.works(

@@ -1,0 +1,40 @@
+"""A handshake without a client certificate shows how far a call would get."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from federation_support import SniGateway, TestServer, closed_port, contexts, run
+
+from proconsul.diagnostics.explanation import handshake
+from proconsul.diagnostics.explanation.handshake import Handshake, Reach, shake_hands
+from proconsul.testing.certs import TestAuthority
+
+
+@pytest.mark.parametrize(
+    ("case", "reach"),
+    [
+        ("valid", Reach.VERIFIED),
+        ("expired", Reach.BAD_CERTIFICATE),
+        ("foreign", Reach.BAD_CERTIFICATE),
+        ("no route", Reach.NOT_ANSWERED),
+        ("no gateway", Reach.NOT_CONNECTED),
+    ],
+)
+def test_the_outcome_names_the_step_that_fails(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, case: str, reach: Reach
+) -> None:
+    monkeypatch.setattr(handshake, "HANDSHAKE_S", 30.0)
+    trusted = TestAuthority(tmp_path)
+    issuer = TestAuthority(tmp_path, "other") if case == "foreign" else trusted
+    proxy = TestServer(contexts(issuer.server("s1", "dc2", expired=case == "expired")))
+    roots = Path(trusted.ca_file).read_text(encoding="ascii")
+
+    async def main() -> None:
+        async with proxy.listening() as target, SniGateway({"api": target}).listening() as gateway:
+            address = closed_port() if case == "no gateway" else gateway
+            name = "other" if case == "no route" else "api"
+            assert (await shake_hands(Handshake(address, name, roots)))[0] is reach
+
+    run(main)
