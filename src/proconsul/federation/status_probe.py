@@ -94,7 +94,7 @@ class FederationProber:
         self._deadline, self._is_silent = deadline, is_silent
         self._slots = asyncio.Semaphore(PROBES_MAX)
 
-    async def server(self, to: Destination, *, reads_clock: bool) -> ProbeOutcome:
+    async def server(self, to: Destination, *, reads_clock: bool = False) -> ProbeOutcome:
         """Pings one server over the route of normal calls."""
         dial = partial(self._dialer.dial, to, Purpose.RPC_SINGLE)
         return await self._ping(
