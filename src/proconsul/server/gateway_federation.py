@@ -175,8 +175,12 @@ class Federation:
 
     def applicants(self) -> list[str]:
         """Returns the datacenters that have lately tried to join the WAN pool through this server."""
-        since = time.monotonic() - APPLICANT_S
-        return [name for name, at in list(self._gossiped_at.items()) if at > since]
+        since, removed = time.monotonic() - APPLICANT_S, self._context.roles.current.removed
+        return [
+            name
+            for name, at in list(self._gossiped_at.items())
+            if at > since and name not in removed
+        ]
 
     # -- loops -----------------------------------------------------------------------------
 
