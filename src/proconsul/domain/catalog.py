@@ -8,12 +8,13 @@ from __future__ import annotations
 from operator import attrgetter
 from typing import Annotated, Any
 
-from msgspec import field
+from msgspec import UNSET, UnsetType, field
 from typing_extensions import override
 
 from proconsul.domain.base import GoStruct, Int64, Uint64
 from proconsul.domain.fields import RAFT_INDEXES, Field, Tag, untagged, with_fields
 from proconsul.domain.json_view import DurationString
+from proconsul.domain.nearest import Neighbor
 from proconsul.domain.options import QueryMeta, WriteRequest
 from proconsul.util.gocase import go_lower
 
@@ -457,6 +458,8 @@ class IndexedHealthChecks(QueryMeta, frozen=True, gc=False):
 
 class IndexedCheckServiceNodes(QueryMeta, frozen=True, gc=False):
     nodes: list[CheckServiceNode] | None = None
+    failover: list[Neighbor] | UnsetType = UNSET
+    """For `with_failover`, unless an instance is passing: the datacenters to ask next."""
 
 
 class ServiceDump(IndexedCheckServiceNodes, frozen=True, gc=False):

@@ -12,7 +12,11 @@ from msgspec.structs import replace
 
 from proconsul.domain.catalog import CRITICAL, TERMINATING_GATEWAY, WARNING, CheckServiceNode
 from proconsul.domain.config_entries import kinds
-from proconsul.domain.discovery_chain.types import DiscoveryResolver, DiscoveryTarget
+from proconsul.domain.discovery_chain.types import (
+    DiscoveryFailover,
+    DiscoveryResolver,
+    DiscoveryTarget,
+)
 from proconsul.domain.intention import ALLOW, DENY, Intention
 from proconsul.domain.intention_permissions import IntentionPermission
 
@@ -82,4 +86,5 @@ def first_gateways(target: DiscoveryTarget, datacenter: str) -> str:
 
 def failover_order(resolver: DiscoveryResolver) -> tuple[str, ...]:
     """Returns the IDs of a resolver's targets, in the order in which they are tried."""
-    return (resolver.target, *((resolver.failover and resolver.failover.targets) or ()))
+    failover = resolver.failover or DiscoveryFailover()
+    return (resolver.target, *(failover.targets or ()), *(failover.unreachable or ()))

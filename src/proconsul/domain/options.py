@@ -87,6 +87,8 @@ class ServiceSpecificRequest(QueryOptions, frozen=True, gc=False):
     source: QuerySource = QuerySource()
     connect: bool = False
     ingress: bool = False
+    with_failover: bool | UnsetType = UNSET
+    """Asks `Health.ServiceNodes` where DNS should fail over to. Consul ignores it."""
 
 
 class ServiceDumpRequest(QueryOptions, frozen=True, gc=False):

@@ -27,7 +27,8 @@ from proconsul.envoy.resources import XdsResource, pack
 from proconsul.envoy.settings import Settings
 
 FAILOVER_TIMEOUT_S = 0.75
-"""The default connect timeout if there is another endpoint. TCP and TLS take up to three round trips."""
+"""The default connect timeout if there is another endpoint. TCP and TLS take up to three round trips, so
+a datacenter that is known to be far away gets four."""
 PING_AFTER_S = 0.1
 """A request for HTTP/2 comes with a ping if the connection has been silent for this time."""
 _LIMITS = {
@@ -53,6 +54,8 @@ class UpstreamTarget(Struct, frozen=True):
     so their terminating gateways are then still tried, as in Consul."""
     aliases: tuple[str, ...] = ()
     """The same identity in the other trusted trust domains."""
+    round_trip_ms: int = 0
+    """0 if it is not known."""
 
     @property
     def is_healthy(self) -> bool:
@@ -119,9 +122,11 @@ def _stages(upstream: ResolvedUpstream, resolver: DiscoveryResolver) -> list[lis
 
     Targets are priorities of one cluster, unless each needs its own server name.
     """
-    targets = [upstream.targets[key] for key in failover_order(resolver)]
+    order = failover_order(resolver)
+    unreachable = (resolver.failover and resolver.failover.unreachable) or ()
+    targets = [upstream.targets[key] for key in order if key not in unreachable]
     if not any(target.is_healthy for target in targets):
-        targets = [target.last_resort or target for target in targets]
+        targets = [upstream.targets[key].last_resort or upstream.targets[key] for key in order]
     if not any(target.is_routed_by_sni for target in targets):
         return [targets]
     return [[target] for target in targets]
@@ -140,6 +145,7 @@ def _add_stage(
     has_fallback = any(stage[0].is_healthy for stage in stages[1:])
     has_choice = has_fallback or sum(len(target.endpoints or ()) for target in targets) > 1
     is_hurried = has_choice and resolver.connect_timeout_ns == CONNECT_TIMEOUT_NS
+    hurried_s = max(FAILOVER_TIMEOUT_S, *(4 * target.round_trip_ms / 1000 for target in targets))
     cluster = _Cluster(
         name=name,
         source=source,
@@ -151,7 +157,7 @@ def _add_stage(
             for uri in sorted((target.identity, *target.aliases))
         ),
         protocol=upstream.chain.protocol,
-        connect_timeout_s=FAILOVER_TIMEOUT_S if is_hurried else resolver.connect_timeout_ns / 1e9,
+        connect_timeout_s=hurried_s if is_hurried else resolver.connect_timeout_ns / 1e9,
         has_fallback=has_fallback,
         has_other_instances=has_fallback or (has_choice and not targets[0].is_routed_by_sni),
         fails_over=has_fallback or len(targets) > 1,

@@ -31,6 +31,7 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.config_entries import messages as ce
 from proconsul.domain.discovery_chain import types as dc
 from proconsul.domain.held_certificates import Census
+from proconsul.domain.nearest import IndexedNeighbors
 from proconsul.domain.removal import Removal, RemovalRequest
 from proconsul.rpc.table import (
     LARGE_REQUEST_BYTES_MAX,
@@ -257,6 +258,9 @@ CATALOG_GATEWAY_SERVICES = Method(
 )
 INTERNAL_GATEWAY_SERVICE_DUMP = Method(
     "Internal.GatewayServiceDump", o.ServiceSpecificRequest, gw.IndexedServiceDump
+)
+INTERNAL_NEAREST_DATACENTERS = Method(
+    "Internal.NearestDatacenters", o.DCSpecificRequest, IndexedNeighbors
 )
 DISCOVERY_CHAIN_GET = Method(
     "DiscoveryChain.Get", mr.DiscoveryChainRequest, dc.DiscoveryChainResponse

@@ -14,6 +14,7 @@ from proconsul.server.ca.endpoints import certificate_authority
 from proconsul.server.catalog.coordinates import nearest_datacenters
 from proconsul.server.catalog.endpoints import catalog
 from proconsul.server.config_entries.endpoints import config_entries
+from proconsul.server.config_entries.ranking import datacenter_ranking
 from proconsul.server.enrolment.endpoints import enrolment
 from proconsul.server.federation_states.endpoints import federation_states
 from proconsul.server.intentions.endpoints import intentions
@@ -44,6 +45,7 @@ def subsystems(server: Server) -> list[Subsystem]:
         agent_ca(context, server.raft, network, server.tls),
         enrolment(context, server.lan, network.router, server.tls),
         config_entries(context),
+        datacenter_ranking(context, network.router, network.connections.ping),
         intentions(context),
         catalog(context, wan, datacenters),
         key_value_store(context),

@@ -27,7 +27,9 @@ _DATACENTER = "dc1"
 
 def check(tables: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) -> None:
     """Raises `StateError` with Consul's message if the entry (None: its deletion) must be refused."""
-    if kind == c.SERVICE_INTENTIONS or (kind == c.PROXY_DEFAULTS and name != c.PROXY_CONFIG_GLOBAL):
+    if kind in (c.SERVICE_INTENTIONS, c.SERVICE_FAILOVER) or (
+        kind == c.PROXY_DEFAULTS and name != c.PROXY_CONFIG_GLOBAL
+    ):
         return
     _check_other_gateway(tables, kind, name)
     if kind == c.INGRESS_GATEWAY and proposed is None:

@@ -30,6 +30,7 @@ ELSEWHERE = {
     "Status.Clock",
     "Status.DialBack",
     "Internal.ServerDetails",
+    "Internal.NearestDatacenters",
     "AutoEncrypt.Sign",
     "AgentCA.Progress",
     "AgentCA.Renew",

@@ -15,6 +15,7 @@ from proconsul.domain import prepared_query as q
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.intention import Intention
+from proconsul.domain.nearest import Neighbor
 from proconsul.domain.operator import RaftServer
 from proconsul.runtime.scheduler import OverBudgetError
 
@@ -212,3 +213,21 @@ def test_a_report_stops_when_its_time_is_used_up(federation: Federation) -> None
     inventory.budget_s = 0
     with pytest.raises(OverBudgetError):
         calls(inventory)
+
+
+def test_dns_and_calls_follow_the_ranking_of_their_datacenter(federation: Federation) -> None:
+    federation.configure("service-failover", "api", Mode="nearest")
+    federation.facts["dc3"].ranking = [Neighbor("dc2", 10), Neighbor("dc1", 50)]
+    federation.service("dc3", "shop", catalog.Upstream(destination_name="api"))
+    moved = [("shop", "fails-over", "dc1"), ("api", "fails-over", "dc1")]
+    assert federation.routes_without(datacenters="dc2") == moved
+    assert federation.routes_without(servers="dc2/s1 dc2/s2 dc2/s3") == moved
+
+
+def test_a_service_outside_of_the_mesh_fails_over_by_dns(federation: Federation) -> None:
+    federation.configure("service-failover", "*", Mode="nearest")
+    federation.facts["dc1"].ranking = [Neighbor("dc3", 10), Neighbor("dc2", 50)]
+    for name in ("dc1", "dc2"):
+        federation.register(name, "db", "n1")
+    (db,) = (row for row in federation.without(datacenters="dc1").services if row.name == "db")
+    assert (db.outcome, db.fails_over_to[0].datacenter) == ("fails-over", "dc2")

@@ -73,7 +73,7 @@ def _service(row: dict[str, Any]) -> list[str]:
 
 
 def _route(row: dict[str, Any]) -> list[str]:
-    callers = ", ".join(row["Callers"]) or "(DNS and HTTP)"
+    callers = ", ".join(row["Callers"]) or ("(DNS)" if row["Via"] == "dns" else "(DNS and HTTP)")
     destination = row["Destination"] + (" (query)" if row["Via"] == "query" else "")
     now, then = _place(row["Before"]), _place(row["After"])
     return [callers, row["Datacenter"], destination, row["Outcome"], now, then]

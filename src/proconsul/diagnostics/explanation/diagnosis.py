@@ -106,7 +106,20 @@ def _branches(facts: Facts, entrance: Entrance) -> Iterator[_Branch]:
     for share, resolver in _shares(chain):
         targets = [chain.targets[key] for key in failover_order(resolver)]
         order = ", or else to ".join(map(_name, targets[:PATHS_MAX]))
-        yield _Branch((entrance.hop, hop.works(f"It sends {share} to {order}.")), targets)
+        reason = f"It sends {share} to {order}.{_ranking(chain, resolver)}"
+        yield _Branch((entrance.hop, hop.works(reason)), targets)
+
+
+def _ranking(chain: chains.CompiledDiscoveryChain, resolver: chains.DiscoveryResolver) -> str:
+    """Returns a sentence about the targets that a `service-failover` entry has added, or ""."""
+    failover, targets = resolver.failover, chain.targets or {}
+    if failover is None or not failover.nearest:
+        return ""
+    ranked = [targets[key] for key in failover.targets or ()]
+    shown = [f"{target.datacenter} {target.round_trip_ms} ms" for target in ranked]
+    shown += [f"{targets[key].datacenter} unreachable" for key in failover.unreachable or ()]
+    found = ", ".join(shown) or "no other one has responded yet"
+    return f" A service-failover entry orders the datacenters by round-trip time: {found}."
 
 
 def _shares(chain: chains.CompiledDiscoveryChain) -> Iterator[tuple[str, chains.DiscoveryResolver]]:

@@ -1,4 +1,4 @@
-"""Fetches the facts about all datacenters. It makes only calls that servers of Consul 1.8 answer, too."""
+"""Fetches the facts about all datacenters. Servers of Consul 1.8 get only calls that they know."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from statistics import median
 
 from proconsul.diagnostics.inventory.client import InventoryClient
 from proconsul.diagnostics.inventory.facts import DatacenterFacts
+from proconsul.domain.config_entries.kinds import ENTRY_TYPES, SERVICE_FAILOVER, SERVICE_INTENTIONS
 from proconsul.domain.coordinate import DatacenterMap
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest
 from proconsul.gossip.core.serf.coordinate import VivaldiCoordinate
@@ -24,7 +25,12 @@ async def collect(
     async def fetch(name: str) -> DatacenterFacts:
         found, request = DatacenterFacts(name), DCSpecificRequest(datacenter=name)
         dump = await client.call(methods.INTERNAL_SERVICE_DUMP, ServiceDumpRequest(datacenter=name))
-        entries = (await client.call(methods.CONFIG_ENTRY_LIST_ALL, request)).entries
+        kinds = sorted(ENTRY_TYPES.keys() - {SERVICE_INTENTIONS})
+        listing = DCSpecificRequest(datacenter=name, kinds=kinds)
+        entries = (await client.call(methods.CONFIG_ENTRY_LIST_ALL, listing)).entries
+        if any(entry.KIND == SERVICE_FAILOVER for entry in entries):
+            ranked = await client.call(methods.INTERNAL_NEAREST_DATACENTERS, request)
+            found.ranking = ranked.neighbors or ()
         queries = (await client.call(methods.PREPARED_QUERY_LIST, request)).queries
         intentions = (await client.call(methods.INTENTION_LIST, request)).intentions
         await client.check_read_permissions(name, "service", "node", "query")

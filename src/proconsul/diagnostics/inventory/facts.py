@@ -16,6 +16,7 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.config_entries.kinds import WILDCARD, ConfigEntry
 from proconsul.domain.gateways import services_behind
 from proconsul.domain.mesh_rules import grant_of
+from proconsul.domain.nearest import Neighbor
 from proconsul.domain.operator import RaftServer
 from proconsul.domain.prepared_query import PreparedQuery
 from proconsul.runtime.scheduler import OVER_BUDGET, OverBudgetError
@@ -34,6 +35,8 @@ class DatacenterFacts:
     servers: Sequence[RaftServer] = ()
     nearest: Sequence[str] = ()
     """The other datacenters, the nearest first."""
+    ranking: Sequence[Neighbor] = ()
+    """The order that `service-failover` entries follow. Prepared queries follow `nearest`."""
     services: dict[str, InstanceList] = field(default_factory=dict)
     proxies: dict[str, InstanceList] = field(default_factory=dict)
     """Sidecars and native instances, by the service for which they accept calls."""

@@ -13,6 +13,7 @@ from proconsul.diagnostics.inventory.facts import DatacenterFacts, InstanceList,
 from proconsul.domain import catalog
 from proconsul.domain.config_entries.kinds import WILDCARD
 from proconsul.domain.discovery_chain.compile import compile_chain
+from proconsul.domain.discovery_chain.nearest import dns_failover
 from proconsul.domain.discovery_chain.types import ChainEntries, CompileRequest, DiscoveryTarget
 from proconsul.domain.gateways import services_behind
 from proconsul.domain.mesh_rules import failover_order, gateway_mode_entries, gateway_mode_of
@@ -47,7 +48,16 @@ class CallRoute(NamedTuple):
 
     @property
     def via(self) -> str:
-        return "query" if self.wanted.is_query else "chain"
+        return "query" if self.wanted.is_query else "dns" if self.query else "chain"
+
+
+def dns_route(origin: DatacenterFacts, service: str) -> CallRoute:
+    """Returns the route of a service's DNS name. It has no branches unless the name fails over."""
+    others = dns_failover(service, ChainEntries.of(origin.entry), origin.ranking)
+    names = [origin.name, *(neighbor.datacenter for neighbor in others)]
+    targets = [DiscoveryTarget(service=service, datacenter=name) for name in names]
+    wanted, query = Wanted(service, origin.name), ServiceQuery(service=service)
+    return CallRoute(origin.name, wanted, [], [targets] if others else [], query)
 
 
 def source_of(proxy: catalog.CheckServiceNode) -> str:
@@ -158,6 +168,7 @@ def _by_chain(origin: DatacenterFacts, route: CallRoute) -> CallRoute:
         use_datacenter=origin.name,
         override_mesh_gateway=route.wanted.gateway_mode,
         override_protocol=route.wanted.protocol,
+        ranking=origin.ranking,
     )
     chain = compile_chain(request, ChainEntries.of(origin.entry))
     nodes, targets = chain.nodes or {}, chain.targets or {}

@@ -95,7 +95,13 @@ class Situation:
         """Returns the place that gets the calls of one branch, or None if they fail."""
         if route.query is not None and not self.can_query(route.origin, route.wanted.datacenter):
             return None
-        for target in branch:
+
+        def is_last_resort(target: DiscoveryTarget) -> bool:
+            return bool(target.round_trip_ms) and not self.can_query(
+                route.origin, target.datacenter
+            )
+
+        for target in sorted(branch, key=is_last_resort):
             place = self.place(route, target)
             if place.healthy != 0:
                 return place

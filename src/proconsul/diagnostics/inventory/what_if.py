@@ -15,11 +15,13 @@ from proconsul.diagnostics.inventory.consequences import (
     consequences,
 )
 from proconsul.diagnostics.inventory.facts import DatacenterFacts, InstanceList, Inventory
-from proconsul.diagnostics.inventory.routes import CallRoute, Routes, Wanted, source_of
+from proconsul.diagnostics.inventory.routes import CallRoute, Routes, Wanted, dns_route, source_of
 from proconsul.diagnostics.inventory.situation import Loss, Place, Situation, gateway_names
 from proconsul.domain import catalog
 from proconsul.domain.base import GoStruct
 from proconsul.domain.config_entries.kinds import SERVICE_RESOLVER
+from proconsul.domain.discovery_chain.nearest import dns_failover
+from proconsul.domain.discovery_chain.types import ChainEntries
 from proconsul.domain.errors import DomainError
 from proconsul.domain.intention import DENY
 from proconsul.util.gocase import go_lower
@@ -141,6 +143,7 @@ class _Comparison:
         for origin in self._remaining:
             routes = self.routes.of_proxies(origin)
             routes += self.routes.of_queries(origin, names)
+            routes += [dns_route(origin, name) for name in names if origin.ranking]
             for route in routes:
                 for branch in route.branches:
                     before = self.now.arrival(route, branch)
@@ -211,9 +214,14 @@ class _Comparison:
         return [ChangedService(name, home.name, outcome, before, 0, places, remains_in)]
 
     def _configured_failovers(self, home: DatacenterFacts, name: str) -> list[Place]:
-        """Returns where the service's resolver leads, whether or not a remaining service calls it."""
+        """Returns where the service's entries lead, whether or not a remaining service calls it."""
         if home.entry(SERVICE_RESOLVER, name) is None:
-            return []
+            if home.name not in self._loss.datacenters:
+                return []  # the route of its DNS name has been followed
+            others = dns_failover(name, ChainEntries.of(home.entry), home.ranking)
+            counts = {other.name: _count(self.then, other, name) for other in self._remaining}
+            healthy = [other.datacenter for other in others if counts.get(other.datacenter)]
+            return [Place(name, "", nearest, counts[nearest]) for nearest in healthy[:1]]
         route = self.routes.follow(home, Wanted(name, home.name, gateway_mode="none"), [])
         places = []
         for branch in route.branches:

@@ -27,6 +27,10 @@ from proconsul.domain.config_entries.proxy_defaults import (
     ProxyConfigEntry,
 )
 from proconsul.domain.config_entries.service_defaults import SERVICE_DEFAULTS, ServiceConfigEntry
+from proconsul.domain.config_entries.service_failover import (
+    SERVICE_FAILOVER,
+    ServiceFailoverConfigEntry,
+)
 from proconsul.domain.config_entries.service_intentions import (
     SERVICE_INTENTIONS,
     ServiceIntentionsConfigEntry,
@@ -61,15 +65,48 @@ from proconsul.domain.config_entries.terminating_gateway import (
 )
 
 __all__ = [
-    "DEFAULT_NAMESPACE", "DELETE", "DELETE_CAS", "ENTRY_TYPES", "INGRESS_GATEWAY", "LATER_KINDS",
-    "PROXY_CONFIG_GLOBAL", "PROXY_DEFAULTS", "SERVICE_DEFAULTS", "SERVICE_INTENTIONS", "SERVICE_RESOLVER",
-    "SERVICE_ROUTER", "SERVICE_SPLITTER", "TERMINATING_GATEWAY", "UPSERT", "UPSERT_CAS", "WILDCARD",
-    "AnyConfigEntry", "ConfigEntry", "IngressGatewayConfigEntry", "IngressListener", "IngressService",
-    "LinkedService", "ProxyConfigEntry", "ServiceConfigEntry", "ServiceIntentionsConfigEntry",
-    "ServiceResolverConfigEntry", "ServiceResolverFailover", "ServiceResolverRedirect",
-    "ServiceResolverSubset", "ServiceRoute", "ServiceRouteDestination", "ServiceRouteHTTPMatch",
-    "ServiceRouteHTTPMatchHeader", "ServiceRouteHTTPMatchQueryParam", "ServiceRouteMatch",
-    "ServiceRouterConfigEntry", "ServiceSplit", "ServiceSplitterConfigEntry", "SourceIntention",
+    "DEFAULT_NAMESPACE",
+    "DELETE",
+    "DELETE_CAS",
+    "ENTRY_TYPES",
+    "INGRESS_GATEWAY",
+    "LATER_KINDS",
+    "PROXY_CONFIG_GLOBAL",
+    "PROXY_DEFAULTS",
+    "SERVICE_DEFAULTS",
+    "SERVICE_FAILOVER",
+    "SERVICE_INTENTIONS",
+    "SERVICE_RESOLVER",
+    "SERVICE_ROUTER",
+    "SERVICE_SPLITTER",
+    "TERMINATING_GATEWAY",
+    "UPSERT",
+    "UPSERT_CAS",
+    "WILDCARD",
+    "AnyConfigEntry",
+    "ConfigEntry",
+    "IngressGatewayConfigEntry",
+    "IngressListener",
+    "IngressService",
+    "LinkedService",
+    "ProxyConfigEntry",
+    "ServiceConfigEntry",
+    "ServiceFailoverConfigEntry",
+    "ServiceIntentionsConfigEntry",
+    "ServiceResolverConfigEntry",
+    "ServiceResolverFailover",
+    "ServiceResolverRedirect",
+    "ServiceResolverSubset",
+    "ServiceRoute",
+    "ServiceRouteDestination",
+    "ServiceRouteHTTPMatch",
+    "ServiceRouteHTTPMatchHeader",
+    "ServiceRouteHTTPMatchQueryParam",
+    "ServiceRouteMatch",
+    "ServiceRouterConfigEntry",
+    "ServiceSplit",
+    "ServiceSplitterConfigEntry",
+    "SourceIntention",
     "TerminatingGatewayConfigEntry",
 ]  # fmt: skip
 
@@ -84,6 +121,7 @@ ENTRY_TYPES: dict[str, type[ConfigEntry]] = {
         ServiceRouterConfigEntry,
         TerminatingGatewayConfigEntry,
         ServiceIntentionsConfigEntry,
+        ServiceFailoverConfigEntry,
     )
 }
 """The struct of each kind. A kind follows those that it depends on, and replication writes in this order."""

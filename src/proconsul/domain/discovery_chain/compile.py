@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import TypeAlias
 
+from msgspec import UNSET
+
 from proconsul.domain.catalog import MeshGatewayConfig
 from proconsul.domain.config_entries.kinds import (
     DEFAULT_NAMESPACE,
@@ -25,6 +27,7 @@ from proconsul.domain.discovery_chain.graph import (
     Node,
     Target,
 )
+from proconsul.domain.discovery_chain.nearest import add_nearest
 from proconsul.util.goquote import go_quote
 
 CONNECT_TIMEOUT_NS = 5_000_000_000
@@ -48,6 +51,7 @@ def compile_chain(request: t.CompileRequest, entries: t.ChainEntries) -> t.Compi
         cost_max=2 * COST_MAX,  # the leader's check does not count the merging of splits
     )
     start = graph.assemble()
+    add_nearest(graph, request, entries)
     splits = _merged_splits(request.service, graph)
     nodes = {
         key: _shown_node(graph.nodes[key], splits.get(key), request, entries)
@@ -126,10 +130,21 @@ def _shown_node(
             default=_is_default(entry),
             connect_timeout_ns=max(request.override_connect_timeout_ns, 0) or _timeout_ns(entry),
             target=node.target.id,
-            failover=t.DiscoveryFailover(list(node.failover)) if node.failover else None,
+            failover=_shown_failover(node),
         )
     routes = [t.DiscoveryRoute(route, key) for route, key in node.routes]
     return t.DiscoveryGraphNode(node.type, node.name, routes or None, splits or None, resolver)
+
+
+def _shown_failover(node: Node) -> t.DiscoveryFailover | None:
+    if node.nearest is None:
+        return t.DiscoveryFailover(list(node.failover)) if node.failover else None
+    # It stays even without targets. Otherwise Envoy's listener would change, and close its connections.
+    return t.DiscoveryFailover(
+        targets=[key for key, neighbor in node.nearest if neighbor.reachable],
+        nearest=True,
+        unreachable=[key for key, neighbor in node.nearest if not neighbor.reachable],
+    )
 
 
 def _shown_target(
@@ -152,6 +167,7 @@ def _shown_target(
         external=bool(external_sni),
         sni=external_sni or name,
         name=name,
+        round_trip_ms=target.neighbor.round_trip_ms if target.neighbor else UNSET,
     )
 
 
@@ -166,7 +182,8 @@ def _gateway_mode(target: Target, request: t.CompileRequest, entries: t.ChainEnt
         return None
     defaults, proxy = entries.service(target.service), entries.proxy
     own = "" if defaults is None else defaults.mesh_gateway.mode
-    return own or ("" if proxy is None else proxy.mesh_gateway.mode)
+    configured = own or ("" if proxy is None else proxy.mesh_gateway.mode)
+    return configured or (target.neighbor.gateway_mode if target.neighbor else "")
 
 
 def _timeout_ns(resolver: ServiceResolverConfigEntry) -> int:
@@ -195,8 +212,10 @@ def _customization(request: t.CompileRequest, entries: t.ChainEntries, graph: Gr
 
     targets = graph.targets.values()
     has_other_protocol = graph.is_reduced or request.override_protocol != graph.protocol
+    # The names of clusters must not change when datacenters come and go.
+    has_nearest = any(node.nearest is not None for node in graph.nodes.values())
     used = (
-        mode if mode and any(map(has_other_mode, targets)) else "",
+        mode if mode and (has_nearest or any(map(has_other_mode, targets))) else "",
         request.override_protocol if has_other_protocol else "",
         timeout_ns if timeout_ns > 0 and any(map(has_other_timeout, targets)) else 0,
     )

@@ -28,6 +28,7 @@ from proconsul.domain.config_entries.kinds import (
 from proconsul.domain.config_entries.service_defaults import protocol_of
 from proconsul.domain.discovery_chain.types import RESOLVER, ROUTER, SPLITTER, ChainEntries
 from proconsul.domain.errors import DomainError
+from proconsul.domain.nearest import Neighbor
 from proconsul.util.goquote import go_quote
 
 HTTP_PROTOCOLS = frozenset({"http", "http2", "grpc"})
@@ -51,11 +52,13 @@ class ChainTooLargeError(ChainError):
 class Target:
     """The instances of a service in one datacenter. `id` is Consul's name for it."""
 
-    __slots__ = ("datacenter", "id", "namespace", "service", "subset")
+    __slots__ = ("datacenter", "id", "namespace", "neighbor", "service", "subset")
 
     def __init__(self, service: str, subset: str, namespace: str, datacenter: str) -> None:
         self.service, self.subset = service, subset
         self.namespace, self.datacenter = namespace, datacenter
+        self.neighbor: Neighbor | None = None
+        """Only set if a `service-failover` entry has added the target."""
         self.id = f"{service}.{namespace}.{datacenter}"
         if subset:
             self.id = f"{subset}.{self.id}"
@@ -64,7 +67,7 @@ class Target:
 class Node:
     """A node of the graph. Other nodes refer to it by its `key`."""
 
-    __slots__ = ("failover", "key", "name", "routes", "splits", "target", "type")
+    __slots__ = ("failover", "key", "name", "nearest", "routes", "splits", "target", "type")
 
     def __init__(self, type_: str, name: str, target: Target | None = None) -> None:
         self.type, self.name, self.key = type_, name, f"{type_}:{name}"
@@ -72,6 +75,8 @@ class Node:
         """Only set for a resolver."""
         self.failover: Sequence[str] = ()
         """The failover targets of a resolver."""
+        self.nearest: list[tuple[str, Neighbor]] | None = None
+        """The targets from a `service-failover` entry; None unless one applies."""
         self.routes: Sequence[tuple[ServiceRoute, str]] = ()
         self.splits: Sequence[tuple[ServiceSplit, str]] = ()
         """Each has the key of the node to which it leads."""

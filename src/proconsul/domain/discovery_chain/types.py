@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Annotated, Any, Self
 
-from msgspec import Struct
+from msgspec import UNSET, Struct, UnsetType
 
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog import MeshGatewayConfig
@@ -14,11 +14,13 @@ from proconsul.domain.config_entries.kinds import (
     PROXY_CONFIG_GLOBAL,
     PROXY_DEFAULTS,
     SERVICE_DEFAULTS,
+    SERVICE_FAILOVER,
     SERVICE_RESOLVER,
     SERVICE_ROUTER,
     SERVICE_SPLITTER,
     ProxyConfigEntry,
     ServiceConfigEntry,
+    ServiceFailoverConfigEntry,
     ServiceResolverConfigEntry,
     ServiceResolverSubset,
     ServiceRoute,
@@ -28,6 +30,7 @@ from proconsul.domain.config_entries.kinds import (
 from proconsul.domain.config_entries.service_splitter import Weight
 from proconsul.domain.fields import Tag
 from proconsul.domain.json_view import DurationString
+from proconsul.domain.nearest import Neighbor
 from proconsul.domain.options import QueryMeta
 
 ROUTER, SPLITTER, RESOLVER = "router", "splitter", "resolver"
@@ -37,6 +40,10 @@ class DiscoveryFailover(GoStruct, frozen=True, gc=False):
     FIELD_TAGS = Tag.OMIT_EMPTY
 
     targets: list[str] | None = None
+    nearest: bool | UnsetType = UNSET
+    """True if a `service-failover` entry has chosen the targets. There may be none at present."""
+    unreachable: list[str] | UnsetType = UNSET
+    """Targets whose servers do not respond. They are tried only if no other target is healthy."""
 
 
 class DiscoveryResolver(GoStruct, frozen=True, gc=False):
@@ -91,6 +98,8 @@ class DiscoveryTarget(GoStruct, frozen=True, gc=False):
     external: bool = False
     sni: str = ""
     name: str = ""
+    round_trip_ms: int | UnsetType = UNSET
+    """Only set for the targets that a `service-failover` entry has added."""
 
 
 class CompiledDiscoveryChain(GoStruct, frozen=True, gc=False):
@@ -120,6 +129,7 @@ class ChainEntries(Struct, frozen=True):
     resolver: Callable[[str], ServiceResolverConfigEntry | None]
     service: Callable[[str], ServiceConfigEntry | None]
     proxy: ProxyConfigEntry | None = None
+    failover: Callable[[str], ServiceFailoverConfigEntry | None] = lambda _service: None
 
     @classmethod
     def of(cls, lookup: Callable[[str, str], Any]) -> Self:
@@ -130,6 +140,7 @@ class ChainEntries(Struct, frozen=True):
             resolver=partial(lookup, SERVICE_RESOLVER),
             service=partial(lookup, SERVICE_DEFAULTS),
             proxy=lookup(PROXY_DEFAULTS, PROXY_CONFIG_GLOBAL),
+            failover=partial(lookup, SERVICE_FAILOVER),
         )
 
 
@@ -143,3 +154,5 @@ class CompileRequest(Struct, frozen=True):
     override_mesh_gateway: str = ""
     override_protocol: str = ""
     override_connect_timeout_ns: int = 0
+    ranking: Sequence[Neighbor] = ()
+    """The other datacenters as seen from `use_datacenter`, the nearest first."""

@@ -72,7 +72,7 @@ class Calls:
 class Lookups:
     """RPCs for one question. With `now` they raise `MustWait` instead of waiting."""
 
-    __slots__ = ("_agent", "_aliases", "_calls", "_settings", "_token", "is_own", "now")
+    __slots__ = ("_agent", "_aliases", "_calls", "_settings", "_token", "is_own", "now", "searched")
 
     def __init__(self, calls: Calls, settings: DnsSettings, token: str, *, now: bool) -> None:
         self._calls, self._agent = calls, calls.agent
@@ -81,6 +81,8 @@ class Lookups:
         self.is_own = True
         """True if all results come from the state that `AgentCore.state_version` describes."""
         self._aliases = 0
+        self.searched: set[str] = set()
+        """The other datacenters that have responded during a failover."""
 
     async def before_alias(self) -> None:
         """Lets other clients go first if the question has followed several aliases already."""
@@ -98,6 +100,7 @@ class Lookups:
             o.ServiceSpecificRequest(
                 connect=lookup.connect,
                 ingress=lookup.ingress,
+                with_failover=lookup.may_fail_over or msgspec.UNSET,
                 datacenter=lookup.datacenter,
                 service_name=lookup.service,
                 service_tags=[lookup.tag],

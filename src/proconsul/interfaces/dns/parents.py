@@ -15,8 +15,6 @@ from collections.abc import Callable, Hashable, Iterable, Iterator
 from functools import partial
 from typing import Any, NamedTuple
 
-from msgspec.structs import replace
-
 from proconsul.domain.catalog import CheckServiceNode, Node
 from proconsul.domain.prepared_query import PreparedQuery
 from proconsul.interfaces.dns import addresses
@@ -29,6 +27,7 @@ from proconsul.interfaces.dns.questions import (
     datacenter_above,
 )
 from proconsul.interfaces.dns.settings import DnsSettings
+from proconsul.runtime.scope import run_concurrently
 from proconsul.runtime.single_flight import SingleFlight
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps
@@ -81,11 +80,17 @@ class Parents:
         match lookup:
             case ServiceQuestion(service, datacenter, tag, connect=False, ingress=False) if tag:
 
-                async def instances() -> Any:
-                    return (await lookups.service(replace(lookup, tag=""))).nodes
+                async def instances(where: str) -> Any:
+                    return (await lookups.service(ServiceQuestion(service, where))).nodes
 
-                key = "service", service, datacenter
-                return tag in await self._names(key, instances, self._tags, lookups)
+                async def ends_tags(where: str) -> bool:
+                    key, fetch = ("service", service, where), partial(instances, where)
+                    return tag in await self._names(key, fetch, self._tags, lookups)
+
+                if not lookups.searched:
+                    return await ends_tags(datacenter)
+                everywhere = map(ends_tags, (datacenter, *lookups.searched))
+                return any(await run_concurrently("tags", everywhere))
             case NodeLookup(node, datacenter):
 
                 async def nodes() -> Any:

@@ -19,6 +19,8 @@ class ServiceQuestion(Struct, frozen=True):
     tag: str = ""
     connect: bool = False
     ingress: bool = False
+    may_fail_over: bool = False
+    """True if the name has no datacenter."""
 
 
 class NodeLookup(Struct, frozen=True):
@@ -84,22 +86,23 @@ def _of_kind(kind: str, parts: list[str], suffixes: list[str], datacenter: str) 
     datacenter = suffixes[0] if suffixes else datacenter
     match kind:
         case "service":
-            return _service(parts, datacenter)
+            return _service(parts, datacenter, may_fail_over=not suffixes)
         case "connect":
-            return ServiceQuestion(parts[-1], datacenter, connect=True)
+            return ServiceQuestion(parts[-1], datacenter, connect=True, may_fail_over=not suffixes)
         case "ingress":
-            return ServiceQuestion(parts[-1], datacenter, ingress=True)
+            return ServiceQuestion(parts[-1], datacenter, ingress=True, may_fail_over=not suffixes)
         case "node":
             return NodeLookup(".".join(parts), datacenter)
         case _:
             return QueryLookup(".".join(parts), datacenter)
 
 
-def _service(parts: list[str], datacenter: str) -> ServiceQuestion:
+def _service(parts: list[str], datacenter: str, *, may_fail_over: bool) -> ServiceQuestion:
     if len(parts) == 2 and parts[0].startswith("_") and parts[1].startswith("_"):  # RFC 2782
-        tag = parts[1][1:]
-        return ServiceQuestion(parts[0][1:], datacenter, tag="" if tag == "tcp" else tag)
-    return ServiceQuestion(parts[-1], datacenter, tag=".".join(parts[:-1]))
+        service, tag = parts[0][1:], "" if parts[1] == "_tcp" else parts[1][1:]
+    else:
+        service, tag = parts[-1], ".".join(parts[:-1])
+    return ServiceQuestion(service, datacenter, tag, may_fail_over=may_fail_over)
 
 
 def _address(parts: list[str]) -> AddressLookup | None:

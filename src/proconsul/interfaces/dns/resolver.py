@@ -14,6 +14,7 @@ from typing import NamedTuple
 from proconsul.domain import catalog as c
 from proconsul.domain.prepared_query import InAnyOrder
 from proconsul.interfaces.dns import addresses
+from proconsul.interfaces.dns.failover import nearest_instances
 from proconsul.interfaces.dns.instances import (
     InstanceRecords,
     Shape,
@@ -174,12 +175,18 @@ class ZoneResolver:
     async def _service(self, request: DnsRequest, lookup: ServiceQuestion, reply: DnsReply) -> None:
         try:
             out = await request.lookups.service(lookup)
+            rows = out.nodes
+            if out.failover:
+                strict = self.settings.only_passing
+                lookup, rows = await nearest_instances(
+                    request.lookups, (lookup, rows), out.failover, only_passing=strict
+                )
         except (ProconsulError, TimeoutError) as error:
             self._fail(reply, error)
             return
         ttl = self.settings.ttl_of(lookup.service)
         shape = Shape(self.settings, lookup.datacenter, request.question.qtype, ttl)
-        await self._show(request, shape, out.nodes, (lookup, request.question.qtype), reply)
+        await self._show(request, shape, rows, (lookup, request.question.qtype), reply)
 
     async def _query(self, request: DnsRequest, lookup: QueryLookup, reply: DnsReply) -> None:
         subnet = request.edns.subnet if request.edns is not None else None

@@ -6,6 +6,10 @@ from collections.abc import Callable
 
 from proconsul.domain import catalog as c
 from proconsul.domain import options as o
+from proconsul.domain.config_entries.kinds import SERVICE_FAILOVER
+from proconsul.domain.discovery_chain.nearest import dns_failover, fails_over
+from proconsul.domain.discovery_chain.types import ChainEntries
+from proconsul.domain.nearest import RANKING
 from proconsul.domain.options import QuerySource
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
@@ -20,6 +24,7 @@ from proconsul.server.catalog.near import near
 from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import ScanResult
 from proconsul.server.reads import RequestError, Scanner, count_query, select_rows
+from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, filter_rows
 
@@ -119,7 +124,11 @@ class HealthEndpoints:
             rows = yield from allowed_instances(rows, authorizer)
             rows = yield from wanted.select(rows)
             rows = near(self._context, request.source, rows, lambda row: row.node.node)
-            return QueryResult(index, {"nodes": rows}, watch)
+            result = QueryResult(index, {"nodes": rows}, watch)
+            is_visible = name == request.service_name
+            if request.with_failover and is_visible and not any(map(_is_passing, rows)):
+                return _with_failover(store, name, result)
+            return result
 
         count_query(self._context, "consul.health.service.query", request.service_name)
         return await self._scanner.scan(
@@ -134,6 +143,21 @@ class HealthEndpoints:
             Endpoint(methods.HEALTH_SERVICE_CHECKS, Cost.ROWS, self.service_checks),
             Endpoint(methods.HEALTH_SERVICE_NODES, Cost.ROWS, self.service_nodes),
         ]
+
+
+def _is_passing(row: c.CheckServiceNode) -> bool:
+    return all(check.status == c.PASSING for check in row.checks or ())
+
+
+def _with_failover(store: Store, service: str, local: ScanResult) -> ScanResult:
+    """Adds the datacenters to which DNS fails over. A blocking query also ends when these change."""
+    index, _, watch = store.config_entries.get(SERVICE_FAILOVER, service)
+    fields, entries = local.value, ChainEntries.of(store.config_entries.find)
+    if fails_over(service, entries):
+        ranking = store.metadata.get(RANKING)
+        index, watch = max(index, ranking.index), watch.merged(ranking.watch)
+        fields = {**fields, "failover": dns_failover(service, entries, ranking.value or ())}
+    return QueryResult(max(index, local.index), fields, watch.merged(local.watch))
 
 
 def wanted_tags(request: o.ServiceSpecificRequest) -> list[str]:

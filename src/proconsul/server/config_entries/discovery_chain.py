@@ -14,6 +14,7 @@ from proconsul.domain.discovery_chain.types import (
 )
 from proconsul.domain.errors import CONNECT_DISABLED
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
+from proconsul.domain.nearest import RANKING
 from proconsul.rpc.table import Call
 from proconsul.server.acl.filtering import require
 from proconsul.server.config_entries.admission import require_for_entries
@@ -47,8 +48,9 @@ class DiscoveryChain:
         def query() -> ScanResult:
             require_for_entries(store, request.name, call.authorizer.service_read)
             found = store.config_entries.get(c.PROXY_DEFAULTS, c.PROXY_CONFIG_GLOBAL)
-            watch = found.watch.merged(store.connect.config().watch)
-            index = max(found.index, store.connect.trust_domain_index)
+            ranking = store.metadata.get(RANKING)
+            watch = found.watch.merged(store.connect.config().watch).merged(ranking.watch)
+            index = max(found.index, ranking.index, store.connect.trust_domain_index)
             entries = ChainEntries.of(store.config_entries.find)
             return QueryResult(index, self._compiled(request, entries), watch)
 
@@ -70,6 +72,7 @@ class DiscoveryChain:
                 override_mesh_gateway=request.override_mesh_gateway.mode,
                 override_protocol=request.override_protocol,
                 override_connect_timeout_ns=request.override_connect_timeout_ns,
+                ranking=self._context.store.metadata.get(RANKING).value or (),
             ),
             entries,
         )

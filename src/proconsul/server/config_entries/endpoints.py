@@ -86,7 +86,8 @@ class ConfigEntries:
         """Requires the permissions for the services of an entry, as the catalog and other entries spell
         them."""
         store, authorizer = self._context.store, call.authorizer
-        if authorizer.is_unrestricted() or entry.kind not in OF_SERVICES:
+        is_default = (entry.kind, entry.name) == (c.SERVICE_FAILOVER, c.WILDCARD)
+        if authorizer.is_unrestricted() or is_default or entry.kind not in OF_SERVICES:
             return
         require(authorizer.service_write(store.catalog.spelled(entry.name)))
         require_for_entries(store, entry.name, authorizer.service_write)

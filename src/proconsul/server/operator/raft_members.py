@@ -46,7 +46,8 @@ class RaftMembers:
         if not meta.is_proconsul and store.metadata.has_records():
             log.error(
                 "Server %s runs Consul, which cannot keep this datacenter's invitations, agents' CA or "
-                "changes of the federation. It is not added to Raft. Replace it with proconsul",
+                "changes of the federation, or its ranking for service-failover entries. It is not added to "
+                "Raft. Replace it with proconsul",
                 meta.name,
             )
             return False
@@ -58,8 +59,8 @@ class RaftMembers:
             self._plain_index = index
         if store.config_entries.has_later_kinds():
             log.error(
-                "Server %s runs Consul, which cannot read service-intentions and would allow what they "
-                "deny. It is not added to Raft. Stop it, or replace these entries by `intention create`",
+                "Server %s runs Consul, which cannot read service-intentions or service-failover entries. "
+                "It is not added to Raft. Stop it, or delete these entries and use `intention create`",
                 meta.name,
             )
             return False

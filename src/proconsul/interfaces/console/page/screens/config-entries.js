@@ -22,6 +22,9 @@ import { table } from "../parts/table.js";
 /** @import {ConfigEntry} from "../../types/consul.js" */
 /** @import {Feed} from "../lib/live.js" */
 /** @typedef {{Service: string, ServiceSubset?: string, Datacenter: string, MeshGateway: {Mode?: string}}} Target */
+/** @typedef {{Target: string, Failover?: {Targets?: string[], Unreachable?: string[]}}} Resolver */
+/** @typedef {Record<string, Target & {RoundTripMs?: number}>} Targets */
+/** @typedef {{Nodes: Record<string, {Resolver?: Resolver}>, Targets: Targets}} Chain */
 
 const CHANGED = "Somebody else has changed this entry. Close this dialog to see their version.";
 const READ = "`service:read`";
@@ -31,6 +34,7 @@ const WRITE = '`service:write` for a service, `intentions:write` for intentions,
 const KINDS = {
   "service-defaults": { Protocol: "http" },
   "service-resolver": { Failover: { "*": { Datacenters: [] } } },
+  "service-failover": { Name: "*", Mode: "nearest" },
   "service-splitter": { Splits: [{ Weight: 100, Service: "" }] },
   "service-router": { Routes: [{ Match: { HTTP: { PathPrefix: "/" } }, Destination: { Service: "" } }] },
   "service-intentions": { Sources: [{ Name: "", Action: "allow" }] },
@@ -91,17 +95,28 @@ function entryText(entry) {
  * @param {string} name
  */
 function targets(name) {
-  /** @type {Feed<{Chain: {Targets: Record<string, Target>}}>} */
-  const feed = watch(path`discovery-chain/${name}`, { "compile-dc": chosenDatacenter() });
+  /** @type {Feed<{Chain: Chain}>} */
+  const feed = watch(path`discovery-chain/${name}`, { dc: chosenDatacenter() });
   const content = answered(feed, READ, ({ Chain }) =>
-    table("Targets", Object.values(Chain.Targets), [
+    table("Targets", inFailoverOrder(Chain), [
       { name: "Service", cell: ({ Service }) => anchor(link("services", { service: Service }), Service) },
       { name: "Subset", cell: (target) => target.ServiceSubset || "All instances" },
       { name: "Datacenter", cell: (target) => target.Datacenter },
+      { name: "Order", cell: ({ order, RoundTripMs }) => (RoundTripMs ? `${order}, ${RoundTripMs} ms` : order) },
       { name: "Gateway mode", kind: "wide", cell: (target) => target.MeshGateway.Mode || "none" },
     ]),
   );
   return card("Where calls can go", content, [html`<span class="muted">from</span>`, datacenterPicker()]);
+}
+
+/** @param {Chain} chain */
+function inFailoverOrder({ Nodes, Targets }) {
+  const resolvers = Object.values(Nodes).flatMap((node) => node.Resolver ?? []);
+  return resolvers.flatMap(({ Target, Failover }) => [
+    { ...Targets[Target], order: "First choice" },
+    ...(Failover?.Targets ?? []).map((id, at) => ({ ...Targets[id], order: `Failover ${at + 1}` })),
+    ...(Failover?.Unreachable ?? []).map((id) => ({ ...Targets[id], order: "Unreachable", RoundTripMs: 0 })),
+  ]);
 }
 
 /** @param {ConfigEntry} entry */

@@ -1,0 +1,76 @@
+"""Callers in `dc2` of a service that may run in any datacenter, on the client agents of the gateways."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from dnslib import RCODE, DNSRecord
+from mesh_cases import becomes
+
+from proconsul.testing.datacenters import netns
+from proconsul.testing.datacenters.mesh import Instance, Mesh, call, upstream
+from proconsul.testing.worlds import NetnsNetwork, World
+
+PORTS = {"ports": {"grpc": 8502, "dns": 8600}}
+
+
+class Deployment:
+    """`web` and an ingress gateway call `api`. Its instances have their datacenter as ID and as tag."""
+
+    def __init__(self, world: World) -> None:
+        assert isinstance(world.network, NetnsNetwork)
+        self.world, self.network, self.mesh = world, world.network, Mesh(world)
+        mesh, self.home = self.mesh, world.host("dc2-g1")
+        self.api = world.api(self.home)
+        self.intention = mesh.intention("web", "api", "allow")
+        mesh.intention("edge", "api", "allow")
+        port, token = mesh.port(), mesh.token("edge")
+        listener = {"Port": port, "Protocol": "tcp", "Services": [{"Name": "api"}]}
+        mesh.configure("ingress-gateway", "edge", Listeners=[listener])
+        mesh.register(self.home, {"Kind": "ingress-gateway", "Name": "edge"}, token)
+        mesh.envoy(self.home, "edge", "-proxy-id=edge", token=token)
+        self.ingress = mesh.client(self.home, port)
+        self.web = mesh.service(self.home, "web", upstream("api"))
+
+    def start_api(self, datacenter: str) -> Instance:
+        host = self.world.gateways(datacenter)[0]
+        return self.mesh.service(host, "api", instance=datacenter, Tags=[f"in.{datacenter}"])
+
+    def resolve(self, name: str, kind: str = "SRV", label: str = "dc2-g1") -> str:
+        """Returns the datacenter of the SRV record, the address, or else the response code."""
+        with netns.entered(self.network.namespace(self.world.host(label))):
+            client = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+        with client:
+            client.settimeout(5)
+            client.sendto(DNSRecord.question(f"{name}.consul", kind).pack(), ("127.0.0.1", 8600))
+            response = DNSRecord.parse(client.recv(4096))
+        if not response.rr:
+            return str(RCODE[response.header.rcode])
+        return str(response.a.rdata).split(".")[-3] if kind == "SRV" else str(response.a.rdata)
+
+    def is_served_by(self, datacenter: str) -> None:
+        self.web.reaches("api", datacenter)
+        becomes(lambda: call(self.ingress)["name"], datacenter)
+        becomes(lambda: self.resolve("api.service"), datacenter)
+        becomes(lambda: self.resolve("api.service", label="dc2-s1"), datacenter)
+
+    def order(self) -> list[str]:
+        chain = self.api.get("/v1/discovery-chain/api")["Chain"]
+        failover = chain["Nodes"][chain["StartNode"]]["Resolver"].get("Failover", {})
+        return [chain["Targets"][key]["Datacenter"] for key in failover.get("Targets", ())]
+
+    def set_maintenance(self, datacenter: str, enable: str) -> None:
+        api = self.world.api(self.world.gateways(datacenter)[0])
+        api.put(f"/v1/agent/service/maintenance/{datacenter}", enable=enable)
+
+    @contextmanager
+    def partitioned(self, datacenter: str) -> Iterator[None]:
+        hosts = self.world.gateways(datacenter) + self.world.servers(datacenter)
+        rules = [(host, direction) for host in hosts for direction in ("in", "out")]
+        for rule in rules:
+            self.network.blackhole(*rule, on=True)
+        yield
+        for rule in rules:
+            self.network.blackhole(*rule, on=False)

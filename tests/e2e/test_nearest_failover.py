@@ -1,0 +1,79 @@
+"""One `service-failover` entry lets sidecars, ingress gateways and DNS use the nearest healthy datacenter.
+
+ACLs deny by default. The callers are in `dc2`, `dc1` is far away, and the near `dc3` joins later.
+"""
+
+from __future__ import annotations
+
+import pytest
+from mesh_cases import becomes
+from nearest_deployment import PORTS, Deployment
+
+from proconsul.testing.worlds import AclSpec, Worlds, world_spec
+
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(360)]
+
+
+def test_one_name_leads_to_the_nearest_healthy_datacenter(worlds: Worlds) -> None:
+    with worlds(world_spec(2, acl=AclSpec(open_reads=True), agent_config=PORTS)) as world:
+        deployment = Deployment(world)
+        _a_service_without_local_instances_is_found(deployment)
+        _a_nearer_datacenter_joins(deployment)
+        _the_reports_agree(deployment)
+        _local_instances_are_preferred(deployment)
+        with deployment.partitioned("dc3"):
+            deployment.is_served_by("dc1")
+            becomes(deployment.order, ["dc1"])
+        deployment.is_served_by("dc3")
+        _intentions_and_opting_out_hold(deployment)
+
+
+def _a_service_without_local_instances_is_found(deployment: Deployment) -> None:
+    far = deployment.start_api("dc1")
+    becomes(lambda: deployment.resolve("api.service.dc1"), "dc1")
+    assert deployment.resolve("api.service") == "NXDOMAIN"
+    deployment.mesh.configure("service-failover", "*", Mode="nearest")
+    deployment.is_served_by("dc1")
+    becomes(lambda: deployment.resolve("api.service", "A"), far.host.lan)
+    assert deployment.resolve("api.service.dc2") == "NXDOMAIN"
+
+
+def _a_nearer_datacenter_joins(deployment: Deployment) -> None:
+    deployment.network.add_distance(deployment.world.gateways("dc1"), 0.1)
+    deployment.world.add_datacenter("dc3")
+    deployment.start_api("dc3")
+    becomes(deployment.order, ["dc3", "dc1"])
+    deployment.is_served_by("dc3")
+    becomes(lambda: deployment.resolve("_api._tcp.service"), "dc3")
+    becomes(lambda: deployment.resolve("in.dc1.api.service"), "dc1")
+    becomes(lambda: deployment.resolve("dc1.api.service"), "NOERROR")
+    becomes(lambda: deployment.resolve("missing.service"), "NXDOMAIN")
+
+
+def _the_reports_agree(deployment: Deployment) -> None:
+    def paths() -> list[tuple[str, str]]:
+        why = deployment.api.get("/v1/internal/mesh/why", source="web", destination="api")
+        assert "by round-trip time: dc3 " in str(why)
+        return [(path["Role"], path["Verdict"]) for path in why["Paths"]]
+
+    def without_dc3() -> set[tuple[str, ...]]:
+        routes = deployment.api.get("/v1/internal/federation/what-if", datacenter="dc3")["Routes"]
+        return {(row["Via"], *row["Callers"], row["After"]["Datacenter"]) for row in routes}
+
+    becomes(paths, [("skipped", "fails"), ("used", "works"), ("standby", "works")])
+    becomes(without_dc3, {("chain", "web", "dc1"), ("chain", "edge", "dc1"), ("dns", "dc1")})
+
+
+def _local_instances_are_preferred(deployment: Deployment) -> None:
+    deployment.start_api("dc2")
+    deployment.is_served_by("dc2")
+    deployment.set_maintenance("dc2", "true")
+    deployment.is_served_by("dc3")
+
+
+def _intentions_and_opting_out_hold(deployment: Deployment) -> None:
+    deployment.mesh.primary.delete(deployment.intention)
+    deployment.web.is_refused("api")
+    deployment.mesh.configure("service-failover", "api", Mode="none")
+    becomes(deployment.order, [])
+    becomes(lambda: deployment.resolve("api.service"), "NXDOMAIN")
