@@ -9,13 +9,15 @@ import pytest
 from mesh_cases import becomes
 from nearest_deployment import PORTS, Deployment
 
-from proconsul.testing.worlds import AclSpec, Worlds, world_spec
+from proconsul.testing.worlds import AclSpec, DatacenterSpec, Worlds, WorldSpec
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(360)]
 
 
 def test_one_name_leads_to_the_nearest_healthy_datacenter(worlds: Worlds) -> None:
-    with worlds(world_spec(2, acl=AclSpec(open_reads=True), agent_config=PORTS)) as world:
+    datacenters = tuple(DatacenterSpec(f"dc{n}", joins_later=n == 3) for n in (1, 2, 3))
+    spec = WorldSpec(datacenters, acl=AclSpec(open_reads=True), agent_config=PORTS)
+    with worlds(spec) as world:
         deployment = Deployment(world)
         _a_service_without_local_instances_is_found(deployment)
         _a_nearer_datacenter_joins(deployment)

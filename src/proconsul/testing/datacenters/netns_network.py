@@ -233,6 +233,12 @@ class NetnsNetwork:
         """Sets delay, loss and bandwidth between datacenters, also for open connections."""
         self._emulated_wan().shape(link)
 
+    def add_distance(self, gateways: Sequence[Host], round_trip_s: float) -> None:
+        """Makes round trips to the datacenter of these gateways this much longer than the WAN's own."""
+        for gateway in gateways:
+            for address in (gateway.wan, _router_wan(gateway.dc_number)):
+                self._emulated_wan().delay(address, round_trip_s)
+
     def forget_connections(self) -> None:
         """Silently drops all further packets of the open TCP connections between datacenters."""
         self._emulated_wan().forget()

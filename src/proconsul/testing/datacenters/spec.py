@@ -93,6 +93,8 @@ class DatacenterSpec:
     """
     agent_config: Mapping[str, object] = field(default_factory=dict)
     """Settings that are added to the configuration of all its agents. They override the world's."""
+    joins_later: bool = False
+    """Its hosts exist only after `World.add_datacenter`. Start such a world with `ready_s=0`."""
 
 
 @dataclass(frozen=True, slots=True)

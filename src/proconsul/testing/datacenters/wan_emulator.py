@@ -13,6 +13,7 @@ import itertools
 import os
 import random
 import select
+import socket
 import struct
 import subprocess
 import sys
@@ -45,6 +46,9 @@ class WanEmulator:
     def shape(self, link: WanLink) -> None:
         self._command(f"{link.round_trip_s} {link.loss} {link.bytes_per_s}")
 
+    def delay(self, address: str, delay_s: float) -> None:
+        self._command(f"delay {address} {delay_s}")
+
     def forget(self) -> None:
         self._command("forget")
 
@@ -71,6 +75,8 @@ class _Path:
         """The TCP connections that began after the firewall lost its state; None if it never did."""
         self._busy_until: dict[bytes, float] = {}
         """By source address."""
+        self.delays_s: dict[bytes, float] = {}
+        """Further delays by destination address."""
 
     def arrival(self, packet: bytes, now: float) -> float | None:
         """Returns None if the packet is dropped."""
@@ -83,7 +89,7 @@ class _Path:
             if sent > now + QUEUE_S_MAX:
                 return None
             self._busy_until[source] = sent
-        return sent + link.round_trip_s / 2
+        return sent + link.round_trip_s / 2 + self.delays_s.get(packet[16:20], 0.0)
 
     def _passes_firewall(self, packet: bytes) -> bool:
         if self.flows is None or packet[9] != _TCP:
@@ -119,6 +125,8 @@ def _relay(device: int) -> None:
                     return
                 case [b"forget"]:
                     path.flows = set()
+                case [b"delay", address, delay_s]:
+                    path.delays_s[socket.inet_aton(address.decode())] = float(delay_s)
                 case numbers:
                     path.link = WanLink(*map(float, numbers))
             os.write(1, b".")

@@ -66,6 +66,7 @@ class World:
         self.directory = directory or _temporary(keep=keep)
         self.pki = Pki(self.directory / "tls")
         self.hosts: list[Host] = []
+        self._later: list[Host] = []
         self.names = NameServer()
         self._running: dict[str, Running] = {}
         self._numbers: dict[tuple[str, HostRole], int] = {}
@@ -107,6 +108,8 @@ class World:
     def start(self) -> None:
         """Creates everything, and returns when every program has been started."""
         self.build()
+        self._later = [host for host in self.hosts if host.datacenter.joins_later]
+        self.hosts = [host for host in self.hosts if host not in self._later]
         if self.spec.acl is None:
             self._start(self.hosts)
             return
@@ -235,6 +238,11 @@ class World:
     def add_server(self, datacenter: str, *, start: bool = True) -> Host:
         """Adds a server, which joins the existing ones."""
         return self._add(datacenter, HostRole.SERVER, start=start)
+
+    def add_datacenter(self, name: str) -> None:
+        """Starts a datacenter that `joins_later`."""
+        self.hosts += [host for host in self._later if host.datacenter.name == name]
+        self._start(self._of(name))
 
     def retire(self, host: Host) -> None:
         """Kills the host and removes it from the configuration of others. Its addresses are not reused."""

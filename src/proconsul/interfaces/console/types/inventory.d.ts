@@ -46,7 +46,14 @@ export interface Prediction {
     FailsOverTo: Target[];
     RemainsIn: string[];
   }[];
-  Routes: { Datacenter: string; Destination: string; Callers: string[]; Outcome: string; After: Target | null }[];
+  Routes: {
+    Datacenter: string;
+    Destination: string;
+    Via: string;
+    Callers: string[];
+    Outcome: string;
+    After: Target | null;
+  }[];
   Gaps: Remark[];
 }
 
