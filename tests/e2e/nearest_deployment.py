@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 
 from dnslib import RCODE, DNSRecord
 from mesh_cases import becomes
@@ -16,18 +17,34 @@ from proconsul.testing.worlds import NetnsNetwork, World
 PORTS = {"ports": {"grpc": 8502, "dns": 8600}}
 
 
+def resolve(world: World, name: str, kind: str = "SRV", label: str = "dc2-g1") -> str:
+    """Returns the datacenter of the SRV record, the address, or else the response code."""
+    assert isinstance(world.network, NetnsNetwork)
+    with netns.entered(world.network.namespace(world.host(label))):
+        client = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    with client:
+        client.settimeout(5)
+        client.sendto(DNSRecord.question(f"{name}.consul", kind).pack(), ("127.0.0.1", 8600))
+        response = DNSRecord.parse(client.recv(4096))
+    if not response.rr:
+        return str(RCODE[response.header.rcode])
+    return str(response.a.rdata).split(".")[-3] if kind == "SRV" else str(response.a.rdata)
+
+
 class Deployment:
     """`web` and an ingress gateway call `api`. Its instances have their datacenter as ID and as tag."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, protocol: str = "tcp") -> None:
         assert isinstance(world.network, NetnsNetwork)
         self.world, self.network, self.mesh = world, world.network, Mesh(world)
         mesh, self.home = self.mesh, world.host("dc2-g1")
+        self.resolve = partial(resolve, world)
         self.api = world.api(self.home)
+        mesh.configure("service-defaults", "api", Protocol=protocol)
         self.intention = mesh.intention("web", "api", "allow")
         mesh.intention("edge", "api", "allow")
         port, token = mesh.port(), mesh.token("edge")
-        listener = {"Port": port, "Protocol": "tcp", "Services": [{"Name": "api"}]}
+        listener = {"Port": port, "Protocol": protocol, "Services": [{"Name": "api"}]}
         mesh.configure("ingress-gateway", "edge", Listeners=[listener])
         mesh.register(self.home, {"Kind": "ingress-gateway", "Name": "edge"}, token)
         mesh.envoy(self.home, "edge", "-proxy-id=edge", token=token)
@@ -38,21 +55,11 @@ class Deployment:
         host = self.world.gateways(datacenter)[0]
         return self.mesh.service(host, "api", instance=datacenter, Tags=[f"in.{datacenter}"])
 
-    def resolve(self, name: str, kind: str = "SRV", label: str = "dc2-g1") -> str:
-        """Returns the datacenter of the SRV record, the address, or else the response code."""
-        with netns.entered(self.network.namespace(self.world.host(label))):
-            client = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-        with client:
-            client.settimeout(5)
-            client.sendto(DNSRecord.question(f"{name}.consul", kind).pack(), ("127.0.0.1", 8600))
-            response = DNSRecord.parse(client.recv(4096))
-        if not response.rr:
-            return str(RCODE[response.header.rcode])
-        return str(response.a.rdata).split(".")[-3] if kind == "SRV" else str(response.a.rdata)
-
     def is_served_by(self, datacenter: str) -> None:
         self.web.reaches("api", datacenter)
-        becomes(lambda: call(self.ingress)["name"], datacenter)
+        becomes(
+            lambda: call(self.ingress, headers={"Host": "api.ingress.consul"})["name"], datacenter
+        )
         becomes(lambda: self.resolve("api.service"), datacenter)
         becomes(lambda: self.resolve("api.service", label="dc2-s1"), datacenter)
 

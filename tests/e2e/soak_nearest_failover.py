@@ -12,9 +12,10 @@ from contextlib import contextmanager
 import pytest
 from mesh_cases import becomes
 from mesh_failures import killed
-from nearest_deployment import PORTS, Deployment
+from nearest_deployment import PORTS, Deployment, resolve
 
-from proconsul.testing.worlds import AclSpec, DatacenterSpec, Worlds, WorldSpec
+from proconsul.testing.datacenters import proof
+from proconsul.testing.worlds import AclSpec, ApiError, DatacenterSpec, Software, Worlds, WorldSpec
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(600)]
 
@@ -44,12 +45,14 @@ def repeated(title: str, request: Callable[[], str], *allowed: str) -> Iterator[
     assert set(results) <= set(allowed)
 
 
-@pytest.mark.parametrize("use_cache", [False, True])
-def test_calls_and_dns_survive_changes_of_the_ranking(worlds: Worlds, use_cache: bool) -> None:
+@pytest.mark.parametrize(("protocol", "use_cache"), [("tcp", False), ("http", True)])
+def test_calls_and_dns_survive_changes_of_the_ranking(
+    worlds: Worlds, protocol: str, use_cache: bool
+) -> None:
     datacenters = (DatacenterSpec("dc1"), DatacenterSpec("dc2", servers=3), DatacenterSpec("dc3"))
     config = {**PORTS, "dns_config": {"use_cache": use_cache}}
     with worlds(WorldSpec(datacenters, acl=AclSpec(open_reads=True), agent_config=config)) as world:
-        deployment = Deployment(world)
+        deployment = Deployment(world, protocol)
         for datacenter, distance_s in (("dc1", 0.4), ("dc3", 0.3)):
             deployment.start_api(datacenter)
             deployment.network.add_distance(world.gateways(datacenter), distance_s)
@@ -77,8 +80,8 @@ def _survive_failures(deployment: Deployment) -> None:
     with (
         repeated("DNS, partition", lambda: deployment.resolve("api.service"), "dc1", "dc3"),
         deployment.partitioned("dc1"),
-        repeated("calls, partition", call, "dc3"),
     ):
+        deployment.web.reaches("api", "dc3")  # calls on open HTTP connections may be lost
         becomes(deployment.order, ["dc3"])
         becomes(lambda: deployment.resolve("api.service"), "dc3")
         time.sleep(3)
@@ -92,3 +95,25 @@ def _survive_failures(deployment: Deployment) -> None:
             time.sleep(3)
         deployment.set_maintenance("dc2", "true")
         deployment.web.reaches("api", "dc1")
+
+
+@pytest.mark.parametrize("consul", ["dc1", "dc2"])
+def test_real_consul_refuses_the_entry_as_primary_and_is_a_target_as_secondary(
+    worlds: Worlds, consul: str
+) -> None:
+    programs = {"dc1": Software.PROCONSUL, "dc2": Software.PROCONSUL, consul: Software.CONSUL}
+    datacenters = tuple(DatacenterSpec(name, software=runs) for name, runs in programs.items())
+    with worlds(WorldSpec(datacenters, agent_config=PORTS)) as world:
+        proof.ready(world, 120)
+        first, second = (world.api(world.gateways(name)[0]) for name in programs)
+        entry = {"Kind": "service-failover", "Name": "*", "Mode": "nearest"}
+        if consul == "dc1":
+            with pytest.raises(ApiError, match="service-failover") as refusal:
+                second.put("/v1/config", entry)
+            print(refusal.value)
+            return
+        first.put("/v1/config", entry)
+        first.put("/v1/config", {"Kind": "service-defaults", "Name": "later"})
+        second.put("/v1/agent/service/register", {"Name": "api", "Port": 80})
+        becomes(lambda: second.get("/v1/config/service-defaults/later")["Name"], "later")
+        becomes(lambda: resolve(world, "api.service", label="dc1-g1"), "dc2")

@@ -27,6 +27,9 @@ def test_one_name_leads_to_the_nearest_healthy_datacenter(worlds: Worlds) -> Non
             deployment.is_served_by("dc1")
             becomes(deployment.order, ["dc1"])
         deployment.is_served_by("dc3")
+        deployment.mesh.primary.put("/v1/operator/federation/remove/dc3")
+        becomes(lambda: "default.dc3" in str(deployment.api.get("/v1/discovery-chain/api")), False)
+        deployment.is_served_by("dc1")
         _intentions_and_opting_out_hold(deployment)
 
 

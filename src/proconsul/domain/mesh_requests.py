@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from msgspec import field
+from msgspec import UNSET, UnsetType, field
 
 from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.catalog import MeshGatewayConfig
@@ -74,3 +74,5 @@ class DiscoveryChainRequest(QueryOptions, frozen=True, gc=False):
     override_protocol: str = ""
     override_connect_timeout_ns: Int64 = 0
     datacenter: str = ""
+    without_nearest: bool | UnsetType = UNSET
+    """Ignores `service-failover` entries, which would rename the clusters of hand-written Envoy JSON."""

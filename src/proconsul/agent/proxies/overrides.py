@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec import UNSET
+
 from proconsul.domain.catalog import MeshGatewayConfig, Upstream
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
 from proconsul.domain.spiffe import DEFAULT_NAMESPACE
@@ -13,10 +15,12 @@ PREPARED_QUERY = "prepared_query"
 def overrides_of(upstream: Upstream, datacenter: str, default_mode: str) -> DiscoveryChainRequest:
     """Returns the request for the chain, without a name. The other arguments are those of the proxy."""
     settings = Settings(upstream.config)
+    has_json = any(map(settings.text, ("envoy_listener_json", "envoy_cluster_json")))
     return DiscoveryChainRequest(
         evaluate_in_datacenter=upstream.datacenter or datacenter,
         evaluate_in_namespace=DEFAULT_NAMESPACE,
         override_mesh_gateway=MeshGatewayConfig(upstream.mesh_gateway.mode or default_mode),
         override_protocol=settings.text("protocol").lower(),
         override_connect_timeout_ns=round(settings.seconds("connect_timeout_ms") * 1e9),
+        without_nearest=has_json or UNSET,
     )

@@ -17,7 +17,6 @@ from proconsul.domain.mesh_rules import first_gateways, gateway_mode_entries
 from proconsul.domain.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
 from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.names import service_sni, trust_domain_of
-from proconsul.envoy.settings import Settings
 from proconsul.envoy.tls import Trust
 from proconsul.envoy.upstreams import ResolvedUpstream, UpstreamTarget
 
@@ -53,8 +52,6 @@ class Upstreams:
         )
         if chain is None:
             return None
-        if Settings(wanted.config).text("envoy_cluster_json"):
-            chain = _without_nearest(chain)
         targets, renamed = {}, {}
         for key, target in (chain.targets or {}).items():
             found = self._inputs.get(
@@ -167,15 +164,6 @@ class Upstreams:
             if remote is not None:
                 return remote.gateways
         return self._inputs.get(fetch.mesh_gateways, datacenter)
-
-
-def _without_nearest(chain: chains.CompiledDiscoveryChain) -> chains.CompiledDiscoveryChain:
-    """A hand-written cluster has one target, and a `service-failover` entry must not disable it."""
-    node = (chain.nodes or {})[chain.start_node]
-    if node.resolver is None or not node.resolver.default:
-        return chain
-    plain = replace(node, resolver=replace(node.resolver, failover=None))
-    return replace(chain, nodes={chain.start_node: plain})
 
 
 @lru_cache(maxsize=1024)  # every snapshot needs it for every target

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from proconsul.domain.bounds import long_name
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.discovery_chain.compile import compile_chain
@@ -52,6 +54,8 @@ class DiscoveryChain:
             watch = found.watch.merged(store.connect.config().watch).merged(ranking.watch)
             index = max(found.index, ranking.index, store.connect.trust_domain_index)
             entries = ChainEntries.of(store.config_entries.find)
+            if request.without_nearest:
+                entries = replace(entries, failover=lambda _service: None)
             return QueryResult(index, self._compiled(request, entries), watch)
 
         return await self._scanner.scan("Get", request, call, query, DiscoveryChainResponse)

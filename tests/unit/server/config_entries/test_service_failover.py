@@ -7,9 +7,13 @@ from typing import Any
 
 import pytest
 from endpoint_support import ServerInMemory, may
+from msgspec.structs import replace
 
+from proconsul.agent.proxies.overrides import overrides_of
+from proconsul.domain.catalog import Upstream
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.connect import CAConfiguration, CARequest
 from proconsul.domain.messages import MessageType
 from proconsul.domain.nearest import RANKING, Neighbor
 from proconsul.domain.options import ServiceSpecificRequest
@@ -71,3 +75,16 @@ def test_each_change_of_the_failover_raises_the_index_for_dns(server: Any) -> No
     assert lookup(NODES + 'service "other" { policy = "read" }')[1] == []
     write(server, "api", SERVICES, "none")
     assert lookup() == (server.index, [])
+
+
+@pytest.mark.parametrize(
+    "config", [{}, {"envoy_listener_json": "{}"}, {"envoy_cluster_json": "{}"}]
+)
+def test_hand_written_envoy_json_keeps_its_chain(server: Any, config: dict[str, str]) -> None:
+    server.config = replace(server.config, connect_enabled=True)
+    authority = CARequest(op="set-config", config=CAConfiguration(cluster_id="c"))
+    asyncio.run(server.apply(MessageType.CONNECT_CA, authority))
+    request = replace(overrides_of(Upstream(config=config), "dc1", "local"), name="api")
+    before = server.call(methods.DISCOVERY_CHAIN_GET, request).chain
+    write(server, "*", OPERATOR)
+    assert (server.call(methods.DISCOVERY_CHAIN_GET, request).chain == before) == bool(config)

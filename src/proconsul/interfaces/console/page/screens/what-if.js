@@ -112,7 +112,10 @@ function remaining({ Outcome, RemainsIn }) {
 /** @param {Prediction} report */
 function routeTable({ Routes }) {
   return table("Calls", Routes, [
-    { name: "Call", cell: (row) => `${row.Callers.join(", ") || (row.Via === "dns" ? "DNS" : "Query")} → ${row.Destination}` },
+    {
+      name: "Call",
+      cell: (row) => `${row.Callers.join(", ") || (row.Via === "dns" ? "DNS" : "Query")} → ${row.Destination}`,
+    },
     { name: "From", kind: "wide", width: "14%", cell: (row) => row.Datacenter },
     { name: "Outcome", cell: (row) => status(...OUTCOMES[row.Outcome]) },
     { name: "Goes to", cell: (row) => row.After && targetText(row.After) },
