@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Container, Mapping, Sequence
 
 from proconsul.domain.base import GoStruct
-from proconsul.domain.options import QueryMeta
 from proconsul.domain.system_metadata import Record
 
 WINDOW = 8
@@ -27,10 +26,6 @@ class Neighbor(GoStruct, frozen=True, gc=False):
     reachable: bool = True
     gateway_mode: str = ""
     """The mesh gateway mode for calls to it, unless one is configured."""
-
-
-class IndexedNeighbors(QueryMeta, frozen=True, gc=False):
-    neighbors: list[Neighbor] | None = None
 
 
 RANKING = Record("nearest-datacenters", list[Neighbor])

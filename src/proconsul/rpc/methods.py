@@ -31,7 +31,7 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.config_entries import messages as ce
 from proconsul.domain.discovery_chain import types as dc
 from proconsul.domain.held_certificates import Census
-from proconsul.domain.nearest import IndexedNeighbors
+from proconsul.domain.nearest import Neighbor
 from proconsul.domain.removal import Removal, RemovalRequest
 from proconsul.rpc.table import (
     LARGE_REQUEST_BYTES_MAX,
@@ -260,7 +260,7 @@ INTERNAL_GATEWAY_SERVICE_DUMP = Method(
     "Internal.GatewayServiceDump", o.ServiceSpecificRequest, gw.IndexedServiceDump
 )
 INTERNAL_NEAREST_DATACENTERS = Method(
-    "Internal.NearestDatacenters", o.DCSpecificRequest, IndexedNeighbors
+    "Internal.NearestDatacenters", o.DCSpecificRequest, list[Neighbor]
 )
 DISCOVERY_CHAIN_GET = Method(
     "DiscoveryChain.Get", mr.DiscoveryChainRequest, dc.DiscoveryChainResponse

@@ -29,8 +29,7 @@ async def collect(
         listing = DCSpecificRequest(datacenter=name, kinds=kinds)
         entries = (await client.call(methods.CONFIG_ENTRY_LIST_ALL, listing)).entries
         if any(entry.KIND == SERVICE_FAILOVER for entry in entries):
-            ranked = await client.call(methods.INTERNAL_NEAREST_DATACENTERS, request)
-            found.ranking = ranked.neighbors or ()
+            found.ranking = await client.call(methods.INTERNAL_NEAREST_DATACENTERS, request)
         queries = (await client.call(methods.PREPARED_QUERY_LIST, request)).queries
         intentions = (await client.call(methods.INTENTION_LIST, request)).intentions
         await client.check_read_permissions(name, "service", "node", "query")

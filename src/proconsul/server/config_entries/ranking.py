@@ -16,7 +16,7 @@ from proconsul.domain.config_entries.service_failover import (
     SERVICE_FAILOVER,
     ServiceFailoverConfigEntry,
 )
-from proconsul.domain.nearest import RANKING, WINDOW, IndexedNeighbors, Neighbor, rank
+from proconsul.domain.nearest import RANKING, WINDOW, Neighbor, rank
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.locator import exposed
 from proconsul.rpc import methods
@@ -25,7 +25,6 @@ from proconsul.rpc.outages import PROBED_MAX, SERVERS_MAX, PingDestination
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scope import TaskScope, run_concurrently
 from proconsul.server.context import ServerContext
-from proconsul.server.reads import read
 from proconsul.server.subsystem import Subsystem
 
 log = logging.getLogger("proconsul.failover")
@@ -41,15 +40,9 @@ class Ranking:
     def __init__(self, context: ServerContext, router: Router, ping: PingDestination) -> None:
         self._context, self._router, self._ping = context, router, ping
 
-    async def get(self, request: DCSpecificRequest, _call: Call) -> IndexedNeighbors:
+    async def get(self, _request: DCSpecificRequest, _call: Call) -> list[Neighbor]:
         """Needs no permission, like the coordinates of datacenters."""
-        return await read(
-            self._context,
-            request,
-            lambda: self._context.store.metadata.get(RANKING),
-            lambda neighbors: {"neighbors": neighbors},
-            IndexedNeighbors,
-        )
+        return self._stored()
 
     async def run(self) -> None:
         """Keeps the ranking current until it is cancelled."""
