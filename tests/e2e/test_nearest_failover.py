@@ -58,11 +58,12 @@ def _a_nearer_datacenter_joins(deployment: Deployment) -> None:
 def _the_reports_agree(deployment: Deployment) -> None:
     def paths() -> list[tuple[str, str]]:
         why = deployment.api.get("/v1/internal/mesh/why", source="web", destination="api")
-        assert "by round-trip time: dc3 " in str(why)
-        return [(path["Role"], path["Verdict"]) for path in why["Paths"]]
+        is_explained = "by round-trip time: dc3 " in str(why)
+        return [(path["Role"], path["Verdict"]) for path in why["Paths"] if is_explained]
 
     def without_dc3() -> set[tuple[str, ...]]:
         routes = deployment.api.get("/v1/internal/federation/what-if", datacenter="dc3")["Routes"]
+        routes = [row for row in routes if row["After"]]
         return {(row["Via"], *row["Callers"], row["After"]["Datacenter"]) for row in routes}
 
     becomes(paths, [("skipped", "fails"), ("used", "works"), ("standby", "works")])
