@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from e2e_support import QUIET_MACHINE, leader_of, settles
+from e2e_support import QUIET_MACHINE, command, leader_of, settles
 from role_changes import CallingMesh, hosts_of, promote
 
 from proconsul.domain.ca_config import DEFAULTS
@@ -17,7 +17,15 @@ from proconsul.pki.certificates import key_pem_of
 from proconsul.pki.mesh_keys import generate
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.waiting import Missing, until
-from proconsul.testing.worlds import AclSpec, DatacenterSpec, NetnsNetwork, World, Worlds, WorldSpec
+from proconsul.testing.worlds import (
+    AclSpec,
+    DatacenterSpec,
+    NetnsNetwork,
+    World,
+    Worlds,
+    WorldSpec,
+    world_spec,
+)
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900)]
 
@@ -119,9 +127,11 @@ def test_killed_leaders_cost_no_call(mesh: CallingMesh, phases: list[tuple[str, 
 
 @pytest.mark.parametrize("line", ["", COMMITTED], ids=["undisturbed", "leader-killed"])
 def test_a_forced_promotion_and_the_return_of_the_primary(mesh: CallingMesh, line: str) -> None:
-    world = mesh.world
+    world, network = mesh.world, mesh.world.network
+    assert isinstance(network, NetnsNetwork)
     with mesh.losing_no_call(mesh.routes("dc2", "dc3")):
         for host in hosts_of(world, "dc1"):
+            network.cut(host, "out", on=True)  # as in a loss of power, no connection is reset
             world.kill_host(host)
         with leader_killed(world, "dc2", line, "dc2") if line else contextlib.nullcontext():
             started = time.monotonic()
@@ -139,11 +149,27 @@ def test_a_forced_promotion_and_the_return_of_the_primary(mesh: CallingMesh, lin
             world.api(world.host("dc2-g1")).put("/v1/connect/ca/configuration", settings)
             all_follow(mesh, "dc2", "dc2", "dc3")
         for host in hosts_of(world, "dc1"):
+            network.cut(host, "out", on=False)
             world.start_host(host)
         mesh.instances["dc1"].start()
         mesh.all_reach(*ALL)
         with mesh.losing_no_call(mesh.routes(*ALL)):
             all_follow(mesh, "dc2", *ALL)
+
+
+def test_removing_the_lost_primary_ends_the_wait_for_it(worlds: Worlds) -> None:
+    acl = AclSpec()
+    with worlds(world_spec(3, acl=acl)) as world:
+        mesh = CallingMesh(world)
+        mesh.start("dc2", "dc3")
+        with mesh.losing_no_call(mesh.routes("dc2", "dc3")):
+            for host in hosts_of(world, "dc1"):
+                world.kill_host(host)
+            promote(world, "dc2", "-force")
+            words = ("federation", "remove", f"-token={acl.master}", "dc1")
+            status, output = command(world, world.host("dc2-g1"), *words)
+            assert status == 0, output
+            all_follow(mesh, "dc2", "dc2", "dc3")
 
 
 def test_competing_promotions_end_with_one_root(mesh: CallingMesh) -> None:

@@ -32,6 +32,7 @@ from proconsul.rpc.table import EndpointTable, Method
 from proconsul.server.acl.endpoints import access_control
 from proconsul.server.acl.source import resolver
 from proconsul.server.ca.endpoints import certificate_authority
+from proconsul.server.ca.handover import PROPAGATION_S
 from proconsul.server.config_entries.endpoints import config_entries
 from proconsul.server.config_entries.transition import content
 from proconsul.server.federation_states.endpoints import federation_states
@@ -90,6 +91,8 @@ class Datacenter(ServerInMemory):
                 await subsystem.prepare()
         if not self.config.identity.is_primary:
             self._tasks = [asyncio.ensure_future(loop.run()) for loop in self.loops.values()]
+            handovers = (s.secondary_routines.get("ca-handover") for s in self._subsystems)
+            self._tasks += [asyncio.ensure_future(work()) for work in handovers if work]
 
     async def stop(self) -> None:
         tasks, self._tasks = self._tasks, []
@@ -164,6 +167,8 @@ class Datacenter(ServerInMemory):
     # -- in place of the rest of a server
 
     def call(self, method: Method, request: Any) -> Any:
+        if method == methods.CATALOG_LIST_DATACENTERS:
+            return asyncio.sleep(0, ["dc1", "dc2"])
         return self.forwarder.call(method, request)
 
     async def apply(self, type_: MessageType, request: Any, **options: Any) -> Any:
@@ -183,7 +188,9 @@ class Datacenter(ServerInMemory):
     def servers(self, datacenter: str) -> list[Destination]:
         return [Destination(datacenter, "s", ("127.0.0.1", 8300))]
 
-    async def send(self, _to: Destination, method: str, body: bytes, _deadline: float) -> bytes:
+    async def send(self, to: Destination, method: str, body: bytes, _deadline: float) -> bytes:
+        if to.datacenter != "dc1":
+            raise RemoteError("connection refused")
         return await self._pair.to_primary(method, body)
 
 
@@ -247,7 +254,12 @@ class Pair:
         await self.secondary.start()
 
     async def converged(self, within_s: int = 10) -> None:
-        for _ in range(within_s):
+        """A new trust domain may take longer, because its root has to reach the proxies first."""
+        domains = {
+            getattr(dc.store.connect.config().value, "cluster_id", "")
+            for dc in (self.primary, self.secondary)
+        }
+        for _ in range(within_s + (int(PROPAGATION_S) if len(domains - {""}) > 1 else 0)):
             await asyncio.sleep(1)
             if not self.secondary.problems() and self.secondary.rows() == self.primary.rows():
                 return

@@ -77,8 +77,16 @@ class SecondaryCa:
 
     async def finish_handover(self, root_id: str) -> None:
         """Gets an intermediate under this root, which the proxies trust by now. Raises `ProconsulError`."""
-        if self._seen is not None:
+        if self._seen is None:
+            return
+        status = self.replicator.status
+        try:
             await self.adopt(self._seen, distributed=root_id)
+        except CaError as error:
+            status.last_error = str(error)  # for `federation status`
+            raise
+        if not status.failures_in_a_row:
+            status.last_error = ""
 
     async def renew_forever(self) -> None:
         """Renews the intermediate after half of its life, until cancelled."""
