@@ -29,7 +29,7 @@ from proconsul.server.kv.endpoints import key_value_store
 from proconsul.server.operator.endpoints import operator
 from proconsul.server.operator.status import RaftViews
 from proconsul.server.primary.source import Primary
-from proconsul.server.promotion.tracker import RoleTracker
+from proconsul.server.primary.tracker import RoleTracker
 from proconsul.server.sessions.endpoints import sessions
 from proconsul.server.writers import Writers
 from proconsul.state.errors import StateError

@@ -26,9 +26,9 @@ from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesInFlight, rows_of
+from proconsul.server.primary.fence import WriteFence
 from proconsul.server.primary.source import Primary
-from proconsul.server.promotion.fence import WriteFence
-from proconsul.server.promotion.tracker import RoleTracker
+from proconsul.server.primary.tracker import RoleTracker
 from proconsul.server.writers import Writers
 from proconsul.state.errors import StateError
 from proconsul.util.errors import WireError
