@@ -155,6 +155,11 @@ def authorize(context: ServerContext, request: inv.RedeemRequest) -> inv.Invitat
             f"the primary, {context.datacenter}, does not know this invitation. It has expired, or"
             f" was created before the primary changed: {_REMEDY}"
         )
+    if invitation.datacenter in context.roles.refresh().removed:
+        raise EnrolmentRefusedError(
+            f"the invitation {invitation.id} was revoked, because {invitation.datacenter} was removed"
+            f" from the federation: {_REMEDY}"
+        )
     if reason := _validity(context, invitation)[1]:
         raise EnrolmentRefusedError(f"the invitation {invitation.id} {reason}: {_REMEDY}")
     for role in request.applicant.roles:

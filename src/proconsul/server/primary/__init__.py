@@ -1,1 +1,1 @@
-"""How a secondary reads from the primary datacenter, and verifies the cluster and the token."""
+"""Which datacenter is the primary, when it may write, and how a secondary reads from it and verifies it."""

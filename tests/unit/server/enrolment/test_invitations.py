@@ -287,10 +287,11 @@ async def test_revoked_initial_tokens_stay_revoked(cluster: Cluster) -> None:
 async def test_a_removed_datacenter_needs_a_new_invitation(cluster: Cluster) -> None:
     await cluster.add_gateway()
     line, context = await cluster.invite("dc2"), cluster.first.context
-    await enrol(line, applicant("t1", "server"))
+    got = await enrol(line, applicant("t1", "server"))
     await context.update_record(ROLES, lambda _: Roles().with_removal("dc2", removed=True))
     with refused("removed"):
         await enrol(line, applicant("t2", "server"))
+    await until(lambda: not any(map(cluster.has_token, got.tokens.values())))
     assert not await tokens.machine_tokens(context, "dc2")
     assert (
         await enrol(await cluster.invite("dc2"), applicant("t1", "server"))
