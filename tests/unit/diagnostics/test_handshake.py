@@ -18,7 +18,7 @@ from proconsul.testing.certs import TestAuthority
         ("valid", Reach.VERIFIED),
         ("expired", Reach.BAD_CERTIFICATE),
         ("foreign", Reach.BAD_CERTIFICATE),
-        ("no route", Reach.NOT_ANSWERED),
+        ("no route", Reach.CLOSED),
         ("no gateway", Reach.NOT_CONNECTED),
     ],
 )

@@ -39,6 +39,8 @@ class Reach(Enum):
 
     NOT_CONNECTED = auto()
     NOT_ANSWERED = auto()
+    CLOSED = auto()
+    """A gateway closes if it has no route, and a TCP proxy if its application does not listen."""
     BAD_CERTIFICATE = auto()
     VERIFIED = auto()
 
@@ -55,16 +57,18 @@ async def shake_hands(request: Handshake) -> tuple[Reach, str]:
         await client_handshake(
             raw, context, deadline=deadline, server_name=request.server_name or None
         )
-    except (TlsEofError, TlsTimeoutError) as error:
+    except TlsEofError as error:
+        return Reach.CLOSED, str(error)
+    except TlsTimeoutError as error:
         return Reach.NOT_ANSWERED, str(error)
     except (TlsClientCertificateError, TlsProtocolError) as error:
         # In TLS 1.2, the proxy ends the handshake for lack of our certificate, after showing its own.
         if isinstance(error, TlsProtocolError) and "alert handshake failure" not in str(error):
-            return Reach.NOT_ANSWERED, str(error)
+            return Reach.CLOSED, str(error)
     except TlsError as error:
         return Reach.BAD_CERTIFICATE, str(error).partition(" (")[0]  # the rest is advice for agents
     except StreamError as error:
-        return Reach.NOT_ANSWERED, str(error)
+        return Reach.CLOSED, str(error)
     finally:
         raw.abort()
     return Reach.VERIFIED, ""

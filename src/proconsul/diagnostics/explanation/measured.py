@@ -159,7 +159,7 @@ def _to_destination(facts: Facts, target: DiscoveryTarget, proxies: InstanceRows
     if hop and hop.cause == "not-connected" and first not in ("", facts.home):
         mode = 'If only gateways may cross the firewall, set MeshGateway.Mode = "local".'
         hop = replace(hop, remedy=f"{mode} {hop.remedy}")
-    if hop and hop.cause == "proxy-silent" and first:
+    if hop and hop.cause in ("proxy-silent", "connection-closed") and first:
         other = (
             f"Otherwise allow TCP from the gateways of {there} to the proxy, and give their token "
             f"service:read on {shlex.quote(target.service)}."
@@ -202,7 +202,8 @@ def _to_source(facts: Facts, target: DiscoveryTarget) -> Iterator[Hop]:
         )
     name = _server_name(facts, call.source, call.datacenter)
     hop = _dial(facts, Hop("source", call.datacenter), addresses, name, rows)
-    if hop and hop.cause not in ("", "not-connected"):  # the call does not need this port
+    # The call does not need this port, and an application that only calls does not listen behind it.
+    if hop and hop.cause not in ("", "not-connected", "connection-closed"):
         yield hop
 
 
@@ -231,9 +232,13 @@ def _dial(
     best, address = max(results, key=lambda result: result[0].response[0].value)
     reach, error = best.response
     conclude = hop.fails if len(proxies) <= 1 else hop.unknown  # other proxies may work
-    if reach is Reach.NOT_ANSWERED and facts.home not in (facts.call.datacenter, hop.datacenter):
+    cause = "connection-closed" if reach is Reach.CLOSED else "proxy-silent"
+    if reach in (Reach.NOT_ANSWERED, Reach.CLOSED) and facts.home not in (
+        facts.call.datacenter,
+        hop.datacenter,
+    ):
         reason = f"No proxy answers from {facts.home}, but the call takes another route: {error}"
-        return hop.unknown("proxy-silent", reason, f"Ask an agent of {facts.call.datacenter}.")
+        return hop.unknown(cause, reason, f"Ask an agent of {facts.call.datacenter}.")
     match reach:
         case Reach.VERIFIED:
             return hop.works(
@@ -244,13 +249,12 @@ def _dial(
                 f"Start the proxy at {address}, allow TCP to it, or ask the caller's own agent."
             )
             return hop.unknown("not-connected", f"{facts.node} cannot connect: {error}", remedy)
-        case Reach.NOT_ANSWERED:
+        case Reach.NOT_ANSWERED | Reach.CLOSED:
             reason = f"No proxy answers a TLS handshake through {address}: {error}"
-            return conclude(
-                "proxy-silent",
-                reason,
-                f"If the proxy is down or hangs: {restart_sidecars(proxies)}.",
-            )
+            remedy = f"If the proxy is down or hangs: {restart_sidecars(proxies)}."
+            if reach is Reach.CLOSED:
+                remedy = f"If the application behind the proxy does not listen: start it. {remedy}"
+            return conclude(cause, reason, remedy)
         case _:
             nodes = [row.node.node for row in proxies[:DIALS_MAX]] or ["its node"]
             reason = f"The proxy behind {address} has no valid certificate: {error}"
