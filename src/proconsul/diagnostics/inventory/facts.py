@@ -35,7 +35,7 @@ class DatacenterFacts:
     servers: Sequence[RaftServer] = ()
     nearest: Sequence[str] = ()
     """The other datacenters, the nearest first."""
-    ranking: Sequence[Neighbor] = ()
+    ranking: list[Neighbor] = field(default_factory=list)
     """The order that `service-failover` entries follow. Prepared queries follow `nearest`."""
     services: dict[str, InstanceList] = field(default_factory=dict)
     proxies: dict[str, InstanceList] = field(default_factory=dict)
