@@ -31,6 +31,7 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.config_entries import messages as ce
 from proconsul.domain.discovery_chain import types as dc
 from proconsul.domain.held_certificates import Census
+from proconsul.domain.nearest import Neighbor
 from proconsul.domain.removal import Removal, RemovalRequest
 from proconsul.rpc.table import (
     LARGE_REQUEST_BYTES_MAX,
@@ -73,6 +74,8 @@ STATUS_PING = Method("Status.Ping", Empty | None, Empty, _HERE)
 STATUS_LEADER = Method("Status.Leader", o.DCSpecificRequest, str, _DC)
 STATUS_PEERS = Method("Status.Peers", o.DCSpecificRequest, list[str] | None, _DC)
 STATUS_RAFT_STATS = Method("Status.RaftStats", Empty | None, RaftStats, _HERE)
+STATUS_CLOCK = Method("Status.Clock", o.DCSpecificRequest, f.ServerClock, _DC)
+STATUS_DIAL_BACK = Method("Status.DialBack", f.DialBackRequest, str, _HERE)
 CATALOG_REGISTER = _write("Catalog.Register", c.RegisterRequest, Empty, **_LARGE)
 CATALOG_DEREGISTER = _write("Catalog.Deregister", c.DeregisterRequest, Empty)
 CATALOG_LIST_DATACENTERS = Method(
@@ -255,6 +258,9 @@ CATALOG_GATEWAY_SERVICES = Method(
 )
 INTERNAL_GATEWAY_SERVICE_DUMP = Method(
     "Internal.GatewayServiceDump", o.ServiceSpecificRequest, gw.IndexedServiceDump
+)
+INTERNAL_NEAREST_DATACENTERS = Method(
+    "Internal.NearestDatacenters", o.DCSpecificRequest, list[Neighbor]
 )
 DISCOVERY_CHAIN_GET = Method(
     "DiscoveryChain.Get", mr.DiscoveryChainRequest, dc.DiscoveryChainResponse

@@ -27,7 +27,10 @@ VECTORS = [
 MAP_HEADS = {bytes((head,)) for head in (*range(0x80, 0x90), 0xDE, 0xDF)}
 ELSEWHERE = {
     "Internal.FederationSurvey",
+    "Status.Clock",
+    "Status.DialBack",
     "Internal.ServerDetails",
+    "Internal.NearestDatacenters",
     "AutoEncrypt.Sign",
     "AgentCA.Progress",
     "AgentCA.Renew",

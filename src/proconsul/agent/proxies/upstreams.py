@@ -61,6 +61,8 @@ class Upstreams:
             name = target.name
             if not name.endswith(self._naming_domain) and (domain := trust_domain_of([name])):
                 name = name.removesuffix(domain) + self._naming_domain
+            if target.round_trip_ms:
+                targets[key] = replace(targets[key], round_trip_ms=target.round_trip_ms)
             # The service `v1.db` has the name of the subset `v1` of `db`, and must not get its calls.
             if self._owners.setdefault(name, target.service) != target.service:
                 name = f"{name}~{target.service}"

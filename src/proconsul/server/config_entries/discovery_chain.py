@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from proconsul.domain.bounds import long_name
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.discovery_chain.compile import compile_chain
@@ -14,6 +16,7 @@ from proconsul.domain.discovery_chain.types import (
 )
 from proconsul.domain.errors import CONNECT_DISABLED
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
+from proconsul.domain.nearest import RANKING
 from proconsul.rpc.table import Call
 from proconsul.server.acl.filtering import require
 from proconsul.server.config_entries.admission import require_for_entries
@@ -47,9 +50,12 @@ class DiscoveryChain:
         def query() -> ScanResult:
             require_for_entries(store, request.name, call.authorizer.service_read)
             found = store.config_entries.get(c.PROXY_DEFAULTS, c.PROXY_CONFIG_GLOBAL)
-            watch = found.watch.merged(store.connect.config().watch)
-            index = max(found.index, store.connect.trust_domain_index)
+            ranking = store.metadata.get(RANKING)
+            watch = found.watch.merged(store.connect.config().watch).merged(ranking.watch)
+            index = max(found.index, ranking.index, store.connect.trust_domain_index)
             entries = ChainEntries.of(store.config_entries.find)
+            if request.without_nearest:
+                entries = replace(entries, failover=lambda _service: None)
             return QueryResult(index, self._compiled(request, entries), watch)
 
         return await self._scanner.scan("Get", request, call, query, DiscoveryChainResponse)
@@ -70,6 +76,7 @@ class DiscoveryChain:
                 override_mesh_gateway=request.override_mesh_gateway.mode,
                 override_protocol=request.override_protocol,
                 override_connect_timeout_ns=request.override_connect_timeout_ns,
+                ranking=self._context.store.metadata.get(RANKING).value or (),
             ),
             entries,
         )
