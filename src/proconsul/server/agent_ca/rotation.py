@@ -29,7 +29,7 @@ from proconsul.pki.certificates import load_certificate, utc
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
 from proconsul.rpc.table import Call
-from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.scope import run_concurrently
 from proconsul.server.acl.filtering import require
 from proconsul.server.agent_ca.signing import ca_state, update_state
 from proconsul.server.context import ServerContext
@@ -148,9 +148,7 @@ class Rotation:
         names = sorted(
             {*signing, *self._router.datacenters()} - self._context.roles.current.removed
         )
-        async with TaskScope("agent-ca-progress") as scope:
-            tasks = {name: scope.spawn(name, ask(name)) for name in names}
-            return {name: await task for name, task in tasks.items()}
+        return dict(zip(names, await run_concurrently("progress", map(ask, names)), strict=True))
 
 
 def _evaluate(trust: Trust, reports: dict[str, Progress | str]) -> RotationStatus:
