@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from e2e_support import QUIET_MACHINE, counter
 
+from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.spec import (
     DatacenterSpec,
     Software,
@@ -38,6 +39,7 @@ def logged(world: World, *words: str) -> set[str]:
 def test_loss_a_full_link_and_a_busy_server_raise_no_alarm(worlds: Worlds) -> None:
     network, alarms = NetnsNetwork(), ("silent", "replication error", "rpc failed")
     with worlds(world_spec(2, wan=WanLink(0.3)), network) as world, ThreadPoolExecutor() as pool:
+        proof.ready(world, 120)
         store(world, 1)
         time.sleep(5)
         api, before = world.api(world.gateways("dc2")[0], 30), logged(world, *alarms)
@@ -60,6 +62,7 @@ def test_loss_a_full_link_and_a_busy_server_raise_no_alarm(worlds: Worlds) -> No
 def test_gossip_suspects_nobody_when_all_connections_are_forgotten(worlds: Worlds) -> None:
     telemetry, network = {"telemetry": {"prometheus_retention_time": "10m"}}, NetnsNetwork()
     with worlds(world_spec(2, 3, wan=WanLink(0.16), agent_config=telemetry), network) as world:
+        proof.ready(world, 120)
         time.sleep(30)
         before = logged(world, "suspect")
         network.forget_connections()
@@ -73,6 +76,7 @@ def test_consul_fills_a_grown_window_and_answers_on_a_replacement(worlds: Worlds
     datacenters = DatacenterSpec("dc1", software=Software.CONSUL), DatacenterSpec("dc2")
     network = NetnsNetwork()
     with worlds(WorldSpec(datacenters, wan=WanLink(0.16)), network) as world:
+        proof.ready(world, 120)
         store(world, 8)
         time.sleep(15)
         api, began = world.api(world.servers("dc2")[0], 30), time.monotonic()

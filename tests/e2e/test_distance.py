@@ -7,6 +7,7 @@ import time
 import pytest
 from e2e_support import QUIET_MACHINE, counter
 
+from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.worlds import AclSpec, NetnsNetwork, WanLink, Worlds, world_spec
 
@@ -20,6 +21,7 @@ def test_long_responses_are_fast_and_forgotten_connections_are_replaced(worlds: 
     spec = world_spec(2, wan=WanLink(ROUND_TRIP_S), acl=AclSpec(), agent_config=telemetry)
     network = NetnsNetwork()
     with worlds(spec, network) as world:
+        proof.ready(world, 120)
         primary, secondary = (world.api(host, 30) for host in world.gateways())
         for number in range(16):
             primary.kv_put(f"large/{number}", "x" * 500_000)

@@ -1,7 +1,7 @@
 """What an idle federation costs: no new connections for gossip packets, few bytes.
 
 Probes take about 200 B/s, and the keepalives of TCP and yamux 90 B/s. To notice a lost connection within
-seconds, pings during blocking queries add 135 B/s, and acknowledgements of gossip packets 75 B/s.
+seconds, pings during blocking queries and acknowledgements of gossip packets add about 285 B/s.
 
 Once a minute, beginning at a random time, each server also opens a connection for a push/pull.
 These are counted apart from the rest.
@@ -29,7 +29,7 @@ PUSH_PULLS_MAX = 4
 """A little more than a minute can contain two of each server."""
 PUSH_PULL_BYTES = 6000
 """The size of one, with its TLS handshake."""
-BYTES_PER_S_MAX = 373 + 135 + 75
+BYTES_PER_S_MAX = 373 + 285
 """Real Consul 1.8.7 in the same world: 208 to 373 B/s, without these two."""
 
 

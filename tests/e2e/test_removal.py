@@ -50,6 +50,7 @@ def test_a_running_datacenter_is_shut_out_everywhere_until_it_is_admitted_again(
     acl = AclSpec()
     monkeypatch.setenv("CONSUL_HTTP_TOKEN", acl.master)
     with worlds(world_spec(3, acl=acl)) as world:
+        proof.ready(world, 120)
         mesh = CallingMesh(world)
         mesh.intention("in-dc3", "in-dc1", "allow")
         mesh.intention("in-dc1", "in-dc1", "allow")

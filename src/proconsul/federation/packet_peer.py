@@ -3,7 +3,7 @@
 In Consul (`agent/consul/wanfed`) such a connection is one-way, so the sender does not notice if a firewall
 drops it. Our receivers offer acknowledgements by sending one byte first, which Consul never reads. Only after
 this offer, a sender adds an empty frame to each packet, and the receiver answers it with one byte. If that is
-overdue, the packets are sent again on a new connection. Gossip tolerates duplicates.
+overdue or the connection breaks, the packets are sent again on a new one. Gossip tolerates duplicates.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ DIAL_S = 10.0
 WRITE_S = 10.0
 QUEUE_PACKETS = 128
 """For each member. Beyond this, the oldest are dropped, as in a full socket buffer."""
-ACK_S_MIN, ACK_S_MAX, ACK_DIALS = 1.5, 4.0, 5
-"""An acknowledgement may take `ACK_DIALS` times as long as the dial, which took two round trips."""
+ACK_S_MIN, ACK_S_MAX, ACK_ROUND_TRIPS = 1.5, 4.0, 9
+"""An acknowledgement may take this many round trips, which is enough for two retransmissions."""
 
 LENGTH = struct.Struct(">I")
 ACK, _ACK_REQUEST = b"\x06", LENGTH.pack(0)
@@ -79,20 +79,23 @@ class PacketPeer:
         loop = asyncio.get_running_loop()
         began = loop.time()
         stream = await self._dialer.dial(self._to, Purpose.WAN_GOSSIP_PACKET, began + DIAL_S)
-        acks = _Acknowledgements(min(ACK_S_MAX, max(ACK_S_MIN, ACK_DIALS * (loop.time() - began))))
+        acks = _Acknowledgements((loop.time() - began) / 2)  # TCP and TLS took a round trip each
         self._metrics.incr("consul.federation.packet_conn.opened", 1)
         self.connected, self._retired = True, False
         self._reached(True)
         try:
             async with TaskScope("packet-conn") as scope:
                 gone = scope.spawn("reader", acks.read(stream))
-                await self._send_queued(stream, first, acks, gone)
-                if gone.done():
-                    self._reached(False)
+                with suppress(StreamError):
+                    await self._send_queued(stream, first, acks, gone)
+                    if not gone.done():
+                        return
                     if gone.result():
                         self._metrics.incr("consul.federation.packet_conn.replaced", 1)
-                        for packet in acks.pending:
-                            self.queue.put_nowait(packet)
+                self._reached(False)
+                # `first` was sent before the offer and is not among them, so the repetitions end.
+                for packet, _ in acks.pending:
+                    self.queue.put_nowait(packet)
         finally:
             self.connected = False
             stream.abort()
@@ -124,18 +127,21 @@ class PacketPeer:
 class _Acknowledgements:
     """The packets of one connection that the receiver has not confirmed."""
 
-    def __init__(self, timeout_s: float) -> None:
-        self._timeout_s = timeout_s
+    def __init__(self, round_trip_s: float) -> None:
+        self._round_trip_s = round_trip_s
+        """The minimum of all samples."""
+        self._clock = asyncio.get_running_loop().time
         self._limit: asyncio.Timeout | None = None
         """None before the receiver's offer, and after `read` has ended."""
-        self.pending: deque[bytes] = deque()
+        self.pending: deque[tuple[bytes, float]] = deque()
+        """Each packet with the time at which it was sent."""
 
     def frame(self, packet: bytes) -> bytes:
         """Returns the bytes that send a packet, with a request for an acknowledgement if possible."""
         frame = LENGTH.pack(len(packet)) + packet
         if self._limit is None or len(self.pending) >= QUEUE_PACKETS:
             return frame
-        self.pending.append(packet)
+        self.pending.append((packet, self._clock()))
         if len(self.pending) == 1:
             self._restart_timer()
         return frame + _ACK_REQUEST
@@ -148,12 +154,13 @@ class _Acknowledgements:
                 while received := await stream.read():
                     self._limit = limit
                     for _ in range(min(len(received), len(self.pending))):
-                        self.pending.popleft()
+                        _, sent_at = self.pending.popleft()
+                        self._round_trip_s = min(self._round_trip_s, self._clock() - sent_at)
                     self._restart_timer()
         self._limit = None
         return limit.expired()
 
     def _restart_timer(self) -> None:
         if self._limit is not None and not self._limit.expired():
-            due = asyncio.get_running_loop().time() + self._timeout_s
-            self._limit.reschedule(due if self.pending else None)
+            timeout_s = min(ACK_S_MAX, max(ACK_S_MIN, ACK_ROUND_TRIPS * self._round_trip_s))
+            self._limit.reschedule(self._clock() + timeout_s if self.pending else None)

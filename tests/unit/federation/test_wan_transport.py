@@ -182,7 +182,9 @@ def test_the_queue_is_bounded_and_drops_the_oldest() -> None:
     with_transport(test)
 
 
+@pytest.mark.parametrize("breaks", [False, True])
 def test_unacknowledged_packets_are_sent_again_on_a_new_connection(
+    breaks: bool,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(packet_peer, "ACK_S_MAX", 0.5)
@@ -197,6 +199,8 @@ def test_unacknowledged_packets_are_sent_again_on_a_new_connection(
             await asyncio.sleep(0.01)
             it.transport.send_packet("s1.dc2", NOWHERE, data)
             assert [await packet(far), await packet(far)] == [data, b""]
+        if breaks:
+            far.abort()
         await until(lambda: len(it.dialer.far) == 2)
         assert await packet(it.dialer.far[1]) == b"lost"
 
