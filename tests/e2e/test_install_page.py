@@ -32,6 +32,8 @@ def test_three_datacenters_need_one_command_for_each_machine(
         again = guide.join("u1", "u1", guide.invitations[-1])
         assert "Kept the files" in again
         _check_secrets(guide)
+        owner = guide.machines["u1"].types("stat -c %U /proc/$(cat /run/proconsul-gateway.pid)")
+        assert owner == "proconsul-gateway"
         _check_no_second_cluster(guide.machines["u1"])
 
 

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from proconsul.agent.core import AgentCore
 from proconsul.cluster.retry_join import Resolver, RetryJoinError, retry_join
 from proconsul.config.model import AgentConfig, JoinSection
+from proconsul.gossip.core.serf import MemberStatus
 from proconsul.gossip.pool import GossipPool
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError
@@ -54,10 +55,13 @@ class Joining:
     async def _join_lan(self, pool: GossipPool) -> None:
         def tried() -> None:
             self.has_tried = True
+            # It may have rejoined the members that it remembers, while the configured ones are gone.
+            if sum(member.status is MemberStatus.ALIVE for member in pool.members()) > 1:
+                self.joined.set()
 
         if await self._join("LAN", pool, self._config.join_lan, tried):
             self.joined.set()
-        tried()
+        self.has_tried = True
 
     async def _join(
         self,

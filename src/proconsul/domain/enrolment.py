@@ -125,6 +125,8 @@ class Machine(GoStruct, frozen=True, gc=False):
     bootstrap_expect: int
     predecessors: tuple[str, ...]
     """The IDs of the dead nodes that had its name."""
+    revoked_s: int = 0
+    """`Site.revoked_s` at its enrolment. That revocation concerned a predecessor."""
 
 
 class SiteRequest(QueryOptions, frozen=True, gc=False):
@@ -155,3 +157,5 @@ class Site(GoStruct, frozen=True, gc=False):
     """False if it has never had a leader."""
     problem: str = ""
     """Why its leader did not answer. The other fields are incomplete then."""
+    revoked_s: int = 0
+    """The Unix time at which the agent with the requested name was revoked; 0 if it is not."""

@@ -141,6 +141,7 @@ class InviteRequest(WriteRequest, frozen=True, gc=False):
 class InviteResponse(GoStruct, frozen=True, gc=False):
     invitation: InvitationSummary
     line: str
+    warnings: tuple[str, ...] = ()
 
 
 class InvitationList(GoStruct, frozen=True, gc=False):

@@ -26,6 +26,8 @@ class Promotion(Struct, frozen=True, order=True):
     """If forced: the new primary's Raft index at that time."""
     replicated: tuple[tuple[str, int], ...] = ()
     """If forced: the previous primary's index up to which each kind had been copied, where it was known."""
+    removals: int = 0
+    """The new primary's count in `Roles.removals` at that time."""
 
 
 class Roles(Struct, frozen=True):
@@ -56,6 +58,7 @@ class Roles(Struct, frozen=True):
 
     def promoted(self, promotion: Promotion) -> Roles:
         """Returns the roles after a promotion."""
+        promotion = replace(promotion, removals=self.removals.get(promotion.primary, 0))
         history = (promotion, *self.history)[:HISTORY_MAX]
         return self.merged(Roles(history, (promotion.primary, promotion.previous)))
 
@@ -73,6 +76,11 @@ class Roles(Struct, frozen=True):
             tuple(sorted({*self.primaries, *other.primaries})),
             dict(sorted([*self.removals.items(), *other.removals.items()])),
         )
+
+    def is_void(self, promotion: Promotion) -> bool:
+        """Returns True if the promotion is unknown here, and its datacenter was admitted again since."""
+        count = self.removals.get(promotion.primary, 0)
+        return count % 2 == 0 and promotion.removals < count and promotion not in self.history
 
     def is_lossless_since(self, known: Promotion) -> bool:
         """Returns True if only planned promotions lead from `known` to the current primary."""

@@ -29,7 +29,7 @@ def _environment(unit: dict[str, str]) -> dict[str, str]:
 
 def _start(name: str, *, wait: bool) -> None:
     unit = _unit(name)
-    user = unit["User"]
+    user, group = unit["User"], unit.get("Group", unit["User"])
     state = Path("/var/lib", unit.get("StateDirectory", ""))
     if not state.exists():
         state.mkdir(mode=int(unit["StateDirectoryMode"], 8))
@@ -43,7 +43,7 @@ def _start(name: str, *, wait: bool) -> None:
         limits = ["--no-new-privs", "--bounding-set=-all", "--inh-caps=-all"]
         command = Template(unit["ExecStart"]).substitute(environment).split()
         process = subprocess.Popen(
-            ["setpriv", f"--reuid={user}", f"--regid={user}", "--clear-groups", *limits, *command],
+            ["setpriv", f"--reuid={user}", f"--regid={group}", "--clear-groups", *limits, *command],
             env={**environment, "NOTIFY_SOCKET": str(path)},
             cwd="/",
             umask=int(unit.get("UMask", "022"), 8),

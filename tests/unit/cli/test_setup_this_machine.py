@@ -243,3 +243,10 @@ async def test_a_revoked_management_token_does_not_return_in_the_next_term(
     server.leadership.restart()
     await until(lambda: server.ready_for_consistent_reads)
     assert not cluster.has_token(ROOT)
+
+
+def test_a_directory_that_others_can_write_gets_no_secrets(capsys: Output) -> None:
+    CONFIG.chmod(0o777)
+    assert set_up() == 1
+    assert "Another user can change" in capsys.readouterr().err
+    assert not written()

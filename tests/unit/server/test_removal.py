@@ -20,6 +20,7 @@ from proconsul.rpc.methods import FEDERATION_REMOVE, STATUS_LEADER
 from proconsul.rpc.removed_peers import datacenters_of
 from proconsul.server.server import Server
 from proconsul.testing.waiting import until
+from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
 
 
@@ -52,6 +53,28 @@ def test_a_removal_reaches_an_absent_datacenter_and_outlasts_promotion_and_resta
             await until(
                 lambda: not knows(servers["dc2"], "dc3") and not knows(servers["dc2"], "dc1")
             )
+
+    asyncio.run(test())
+
+
+def test_a_promotion_while_removed_does_not_take_over_after_readmission(tmp_path: Path) -> None:
+    async def test() -> None:
+        async with federation(tmp_path) as running:
+            primary, removed = running.servers["dc1"], running.servers["dc2"]
+            (destination,) = primary.routes.servers("dc2")
+            running.partition("dc2")
+            await running.rpc("dc1", FEDERATION_REMOVE, target="dc2")
+            await running.promote("dc2", force=True)
+            await running.rpc("dc1", FEDERATION_REMOVE, target="dc2", undo=True)
+            running.partition()
+            await primary.role_exchange.fetch(destination)
+            assert running.primary("dc1") == "dc1"
+
+            await removed.wan.join([host_port(primary.wan.local().address)])
+            await running.promote("dc1", force=True)
+            await running.agree_on("dc1")
+            await running.promote("dc2")
+            await running.agree_on("dc2")
 
     asyncio.run(test())
 

@@ -35,6 +35,8 @@ def _invite(parsed: Parsed) -> int:
         f"==> Invitation {created['ID']} admits {machines} to {datacenter} as"
         f" {' or '.join(created['Roles'])}, until {created['Expires']}. Keep it secret."
     )
+    for warning in created["Warnings"]:
+        err(f"==> Warning: {warning}")
     return 0
 
 

@@ -7,6 +7,7 @@ import os
 import pwd
 import shutil
 import socket
+import stat
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -14,7 +15,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from proconsul.cli.errors import CommandError, os_reason
-from proconsul.cli.setup.texts import CONFIG_DIRECTORY, DATA_DIRECTORY, USER
+from proconsul.cli.setup.texts import CONFIG_DIRECTORY, DATA_DIRECTORY, GATEWAY_USER, USER
 from proconsul.config import sockaddr
 from proconsul.util.address import Address, host_port
 
@@ -106,13 +107,28 @@ def locked(directory: Path) -> Iterator[None]:
         os.close(descriptor)
 
 
-def create_user() -> None:
-    """Creates the service's user, who owns the data and can only read the configuration."""
+def check_private(directory: Path) -> None:
+    """Raises `CommandError` if another user could plant a key, a setting or a link in the directory."""
+    found = directory.stat()
+    if {found.st_uid, directory.lstat().st_uid} != {os.geteuid()} or found.st_mode & stat.S_IWOTH:
+        raise CommandError(
+            f"Another user can change {directory}. Check its content, and make it yours with chown and"
+            " chmod o-w"
+        )
+
+
+def _add_user(name: str, *options: str) -> None:
     try:
-        pwd.getpwnam(USER)
+        pwd.getpwnam(name)
     except KeyError:
-        home = f"--home-dir={DATA_DIRECTORY}"
-        run("useradd", "--system", "--user-group", home, "--shell=/usr/sbin/nologin", USER)
+        run("useradd", "--system", *options, "--shell=/usr/sbin/nologin", name)
+
+
+def create_users(*, has_gateway: bool) -> None:
+    """Creates the users of the services. The agent's owns the data and can only read the configuration."""
+    _add_user(USER, "--user-group", f"--home-dir={DATA_DIRECTORY}")
+    if has_gateway:
+        _add_user(GATEWAY_USER, f"--gid={USER}", "--home-dir=/")
     user = pwd.getpwnam(USER)
     os.chown(CONFIG_DIRECTORY, 0, user.pw_gid)
     CONFIG_DIRECTORY.chmod(0o2750)  # New files inherit the group.

@@ -12,11 +12,11 @@ from proconsul.util import defaults
 
 CONFIG_DIRECTORY = Path("/etc/proconsul")
 DATA_DIRECTORY = Path("/var/lib/proconsul")
-USER = "proconsul"
+USER, GATEWAY_USER = "proconsul", "proconsul-gateway"
+AGENT_FILE, SECRETS_FILE, FIRST_START_FILE = "agent.hcl", "secrets.hcl", "first-start.hcl"
 AGENT_UNIT, GATEWAY_UNIT = "proconsul", "proconsul-gateway"
 
 _SANDBOX = f"""\
-User={USER}
 Group={USER}
 UMask=0077
 LimitNOFILE=65536
@@ -190,17 +190,22 @@ StateDirectoryMode=0700
 # limits. For DNS on port 53 give it CAP_NET_BIND_SERVICE in both capability settings.
 CapabilityBoundingSet=
 AmbientCapabilities=
+User={USER}
 {_SANDBOX}"""
 
 
 def gateway_unit(command: Sequence[str]) -> str:
     """Returns the gateway's systemd unit."""
+    # Only the agent's user can open its Unix sockets.
+    user = USER if any(word.startswith("unix://") for word in command) else GATEWAY_USER
     return f"""\
 [Unit]
 Description=proconsul mesh gateway
 # Envoy keeps passing calls on while the agent restarts, so this is not Requires.
 Wants={AGENT_UNIT}.service
-After={AGENT_UNIT}.service
+# It retries instead of waiting for the agent's unit, which is not active while the agent is alone.
+After=network-online.target
+StartLimitIntervalSec=0
 
 [Service]
 ExecStart={shlex.join(command)}
@@ -210,4 +215,8 @@ RestartSec=2
 # The WAN address may have a port such as 443.
 CapabilityBoundingSet=CAP_NET_BIND_SERVICE
 AmbientCapabilities=CAP_NET_BIND_SERVICE
+
+# Envoy may face the internet, so it must not read the agent's keys and tokens.
+InaccessiblePaths=-{CONFIG_DIRECTORY}/{SECRETS_FILE} -{CONFIG_DIRECTORY}/{FIRST_START_FILE}
+User={user}
 {_SANDBOX}"""

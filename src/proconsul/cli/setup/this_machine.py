@@ -19,6 +19,7 @@ from proconsul.cli.errors import CommandError
 from proconsul.cli.setup import credentials, host, services, texts
 from proconsul.cli.setup.credentials import PENDING_KEY_FILE, Credentials, new_token
 from proconsul.cli.setup.plan import GATEWAY_PORT, Plan, make_plan
+from proconsul.cli.setup.texts import AGENT_FILE, FIRST_START_FILE, SECRETS_FILE
 from proconsul.cluster import tls_files
 from proconsul.config.goflags import Parsed
 from proconsul.config.load import load_config
@@ -28,7 +29,6 @@ from proconsul.domain.invitations import ID_CHARS, hash_secret
 from proconsul.pki.pins import pinned_roots
 from proconsul.util import defaults
 
-AGENT_FILE, SECRETS_FILE, FIRST_START_FILE = "agent.hcl", "secrets.hcl", "first-start.hcl"
 MANAGEMENT_TOKEN_FILE, RECOVERY_TOKEN_FILE = "tokens/management", "tokens/recovery"
 _STAMP = "# Written by proconsul setup "
 
@@ -110,6 +110,9 @@ def _knows_the_ca(plan: Plan) -> bool:
 
 
 def _install(plan: Plan) -> None:
+    host.check_private(plan.config)
+    if plan.directory and plan.data.exists():
+        host.check_private(plan.data)
     preview = _preview_config(plan)
     _check_can_run(plan, preview)
     if plan.invitation is None:
@@ -118,7 +121,7 @@ def _install(plan: Plan) -> None:
         obtained = credentials.redeem(plan, plan.invitation, preview.ports.serf_lan)
     plan.data.mkdir(mode=0o700, exist_ok=True)
     if plan.directory is None:
-        host.create_user()
+        host.create_users(has_gateway=GATEWAY in plan.roles)
         services.write_units(plan, preview)
     with nullcontext() if plan.directory else host.as_service_user():
         _write_data(plan, obtained)

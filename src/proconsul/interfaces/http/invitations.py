@@ -44,7 +44,8 @@ async def create(api: HttpApi, req: ApiRequest) -> Response:
     except (msgspec.DecodeError, ValueError, DomainError) as error:
         raise bad_request(f"Invalid invitation: {error}") from None
     created = await api.agent.rpc(methods.INVITATION_CREATE, request)
-    return api.json(req, {**msgspec.to_builtins(created.invitation), "Line": created.line})
+    summary = msgspec.to_builtins(created.invitation)
+    return api.json(req, {**summary, "Line": created.line, "Warnings": list(created.warnings)})
 
 
 async def list_all(api: HttpApi, req: ApiRequest) -> Response:

@@ -13,6 +13,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from proconsul.domain.acl.types import ACLNodeIdentity
 from proconsul.domain.agent_ca import (
     AGENT_CA,
     AGENTS,
@@ -31,11 +32,12 @@ from proconsul.gossip.pool import GossipPool
 from proconsul.pki.agent_ca import BACKDATE
 from proconsul.pki.agent_proofs import AgentCertificate, claims_of, verify_request
 from proconsul.rpc.table import Call
-from proconsul.runtime.scheduler import checkpoint
+from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.runtime.workers import compute
 from proconsul.server.acl.filtering import require
 from proconsul.server.agent_ca.signing import ca_state, issue, state_index
 from proconsul.server.context import ServerContext
+from proconsul.state.table import TOKENS
 
 log = logging.getLogger("proconsul.agent_ca")
 
@@ -112,9 +114,14 @@ class AgentRegistry:
         require(call.authorizer.operator_write())
         context, node = self._context, request.node.lower()
         ca_state(context)
+        # An enrolled machine has a certificate and a token before gossip knows it.
+        identity = ACLNodeIdentity(node, context.datacenter)
+        tokens = context.store.acl.all(TOKENS, lambda row: identity in (row.node_identities or ()))
+        has_token = bool((await run_steps(tokens)).value)
+        is_known = has_token or any(member.name.lower() == node for member in self._lan.members())
 
         def change(old: AgentRecord | None) -> AgentRecord:
-            if old is None and all(member.name.lower() != node for member in self._lan.members()):
+            if old is None and not is_known:
                 raise DomainError(
                     f"{context.datacenter} knows no agent {request.node!r}; check the name and -datacenter"
                 )

@@ -83,7 +83,8 @@ class _Endpoints:
         context, applicant, datacenter = self._context, request.applicant, site.datacenter
         invitation = invitations.authorize(context, request)
         certificate, key_hash = provisioning.sign(context, datacenter, applicant)
-        invitations.other_uses(invitation, applicant.node, key_hash)
+        invitations.check_not_revoked(invitation, applicant.node, site)
+        invitations.other_uses(invitation, applicant, key_hash)
         roster = provisioning.Roster(
             await tokens.machine_tokens(context, datacenter),
             [use for row in invitations.invitations_to(context, datacenter) for use in row.uses],

@@ -10,7 +10,16 @@ import secrets
 from msgspec.structs import replace
 
 from proconsul.domain import invitations as inv
-from proconsul.domain.enrolment import GATEWAY, ROLES, SERVER, EnrolmentRefusedError, Machine, Site
+from proconsul.domain.enrolment import (
+    GATEWAY,
+    REPLICATION,
+    ROLES,
+    SERVER,
+    Applicant,
+    EnrolmentRefusedError,
+    Machine,
+    Site,
+)
 from proconsul.domain.errors import DomainError
 from proconsul.domain.roles import ROLES as DATACENTER_ROLES
 from proconsul.domain.system_metadata import Record
@@ -69,6 +78,7 @@ async def create(
         pins=pins,
         epoch=context.roles.current.latest.epoch,
     )
+    warnings = await _warnings(context, site) if SERVER in roles else ()
     if site.datacenter in context.roles.current.removed:
         await _readmit(context, site.datacenter)
     await context.update_record(INVITATIONS, lambda _: invitation, invitation.id)
@@ -76,7 +86,24 @@ async def create(
         "created an invitation: id=%s datacenter=%s roles=%s uses=%d",
         invitation.id, site.datacenter, ",".join(roles), invitation.uses_max,
     )  # fmt: skip
-    return inv.InviteResponse(summarize(context, invitation), line.encode())
+    return inv.InviteResponse(summarize(context, invitation), line.encode(), warnings)
+
+
+async def _warnings(context: ServerContext, site: Site) -> tuple[str, ...]:
+    """Returns what an operator has to know before the invited servers join."""
+    name = site.datacenter
+    if name in context.roles.current.removed:
+        return (
+            f"{name} was removed, and its old machines can now connect again. Unless they are erased or"
+            " the CA was rotated since, remove it again and run `proconsul tls ca rotate` first.",
+        )
+    kinds = {row.kind for row in await machine_tokens(context, name)}
+    if site.problem and (site.has_started or REPLICATION in kinds):
+        return (
+            f"{name} has servers but does not answer, and new servers will wait for them. If they are"
+            f" all lost, run `proconsul federation remove {name}` and create a new invitation.",
+        )
+    return ()
 
 
 async def _readmit(context: ServerContext, datacenter: str) -> None:
@@ -171,22 +198,35 @@ def authorize(context: ServerContext, request: inv.RedeemRequest) -> inv.Invitat
     return invitation
 
 
-def other_uses(invitation: inv.Invitation, node: str, key_hash: str) -> tuple[Machine, ...]:
+def check_not_revoked(invitation: inv.Invitation, node: str, site: Site) -> None:
+    """Raises `EnrolmentRefusedError` if the node was revoked after it had used this invitation."""
+    if any(row.node == node and row.revoked_s < site.revoked_s for row in invitation.uses):
+        raise EnrolmentRefusedError(
+            f"{node} was revoked after it had used the invitation {invitation.id}: {_REMEDY}"
+        )
+
+
+def other_uses(
+    invitation: inv.Invitation, applicant: Applicant, key_hash: str
+) -> tuple[Machine, ...]:
     """Returns the uses by other machines. Raises `EnrolmentRefusedError` if they leave none for this one."""
-    others = tuple(row for row in invitation.uses if (row.node, row.key_hash) != (node, key_hash))
+    own = applicant.node, set(applicant.roles), key_hash
+    others = tuple(
+        row for row in invitation.uses if (row.node, set(row.roles), row.key_hash) != own
+    )
     if len(others) >= invitation.uses_max:
         raise EnrolmentRefusedError(f"the invitation {invitation.id} is used up: {_REMEDY}")
     return others
 
 
 async def count_use(context: ServerContext, request: inv.RedeemRequest, machine: Machine) -> None:
-    """Records the machine atomically, once for each name and key. Raises `EnrolmentRefusedError`."""
+    """Records the machine atomically, once for each name, role and key. Raises `EnrolmentRefusedError`."""
 
     def add(_: inv.Invitation | None) -> inv.Invitation:
         invitation = authorize(context, request)
         if machine in invitation.uses:
             return invitation
-        others = other_uses(invitation, machine.node, machine.key_hash)
+        others = other_uses(invitation, request.applicant, machine.key_hash)
         return replace(invitation, uses=(*others, machine))
 
     await context.update_record(INVITATIONS, add, authorize(context, request).id)

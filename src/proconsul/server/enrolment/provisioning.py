@@ -109,7 +109,9 @@ def plan(
             founders = max((row.bootstrap_expect for row in roster.machines().values()), default=0)
         is_founder = SERVER in roles and not site.has_started and len(servers) < founders
         expect = founders if is_founder else 0
-    return Machine(node, roles, key_hash, applicant.address, accessor_id, expect, predecessors)
+    return Machine(
+        node, roles, key_hash, applicant.address, accessor_id, expect, predecessors, site.revoked_s
+    )
 
 
 def _check_former_roles(node: str, site: Site, roster: Roster, permitted: Collection[str]) -> None:

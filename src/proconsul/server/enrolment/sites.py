@@ -7,6 +7,7 @@ import base64
 from typing import TYPE_CHECKING
 
 from proconsul.cluster.server_members import server_of
+from proconsul.domain.agent_ca import AGENTS
 from proconsul.domain.catalog import CRITICAL, SERF_CHECK_ID
 from proconsul.domain.enrolment import NameHolder, Site, SiteRequest
 from proconsul.federation import locator
@@ -55,12 +56,14 @@ class Sites:
             # An external node has no gossip check, and counts as living.
             checks = {row.check_id: row.status for row in catalog.node_checks(node).value}
             holders = [NameHolder(registered.id, checks.get(SERF_CHECK_ID) != CRITICAL, False)]
+        agent = self._context.store.metadata.get(AGENTS, node).value
         return Site(
             self._context.datacenter,
             self._gossip_keys(),
             rpc_addresses=tuple(rpc for _, rpc in servers),
             gossip_addresses=tuple(gossip for gossip, _ in servers),
             holders=tuple(holders),
+            revoked_s=agent.since_s if agent and not agent.key_ids else 0,
         )
 
     async def look_up(self, datacenter: str, node: str = "") -> Site:

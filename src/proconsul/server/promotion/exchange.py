@@ -73,6 +73,12 @@ class RoleExchange:
         if not is_local:
             if server.datacenter in ours.removed or not self._is_same_federation(theirs):
                 return
+            if ours.is_void(roles.latest):
+                log.error(
+                    "ignoring a promotion of a removed datacenter whose name was admitted again; stop its"
+                    " old servers and erase their data: datacenter=%s", roles.latest.primary,
+                )  # fmt: skip
+                return
             if roles.latest > ours.latest and theirs.primary == roles.latest.primary:
                 # A promotion also deposes a primary that it did not know of, because files were edited.
                 roles = roles.merged(Roles(primaries=(self._identity.primary_datacenter,)))
