@@ -11,10 +11,10 @@ from why_support import NOW, TwoDatacenters, to_api
 
 from proconsul.diagnostics.explanation.facts import Facts
 from proconsul.diagnostics.explanation.report import Report
+from proconsul.diagnostics.paths.ends import End
+from proconsul.diagnostics.paths.runner import PathTest
 from proconsul.diagnostics.probes.client import ProbeClient
 from proconsul.diagnostics.probes.findings import Problem
-from proconsul.diagnostics.probes.path_ends import End
-from proconsul.diagnostics.probes.paths import PathTest
 from proconsul.domain.acl.authorizer import AllowAll
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.federation.reports import Probe

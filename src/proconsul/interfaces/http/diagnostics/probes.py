@@ -41,10 +41,10 @@ async def servers(api: HttpApi, req: ApiRequest) -> Response:
 
 async def path(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/federation/test?from=&to="""
-    await load("proconsul.diagnostics.probes.paths")
+    await load("proconsul.diagnostics.paths.runner")
+    from proconsul.diagnostics.paths.ends import End
+    from proconsul.diagnostics.paths.runner import PathTest
     from proconsul.diagnostics.probes.client import ProbeClient
-    from proconsul.diagnostics.probes.path_ends import End
-    from proconsul.diagnostics.probes.paths import PathTest
 
     try:
         source, to = End.parse(_name(req, "from")), End.parse(_name(req, "to"))

@@ -11,12 +11,12 @@ from proconsul.diagnostics.explanation.collector import collect, explain
 from proconsul.diagnostics.explanation.facts import Facts, MeshCall
 from proconsul.diagnostics.explanation.instances import instances_hop
 from proconsul.diagnostics.explanation.report import Hop, Path, Report, Verdict, mixed, worst
+from proconsul.diagnostics.paths.ends import End
+from proconsul.diagnostics.paths.hops import connection_hops, failed
 from proconsul.diagnostics.probes import findings
 from proconsul.diagnostics.probes.client import ProbeClient
 from proconsul.diagnostics.probes.findings import Problem
 from proconsul.diagnostics.probes.matrix import not_known
-from proconsul.diagnostics.probes.path_ends import End
-from proconsul.diagnostics.probes.path_hops import connection_hops, failed
 from proconsul.domain.errors import ACL_NOT_FOUND
 from proconsul.federation.reports import DatacenterProbe, ServerProbe
 from proconsul.federation.status_causes import Cause
