@@ -215,6 +215,8 @@ RestartSec=2
 # The WAN address may have a port such as 443.
 CapabilityBoundingSet=CAP_NET_BIND_SERVICE
 AmbientCapabilities=CAP_NET_BIND_SERVICE
+# Envoy calls this, and @system-service does not include it.
+SystemCallFilter=mincore
 
 # Envoy may face the internet, so it must not read the agent's keys and tokens.
 InaccessiblePaths=-{CONFIG_DIRECTORY}/{SECRETS_FILE} -{CONFIG_DIRECTORY}/{FIRST_START_FILE}
