@@ -40,6 +40,7 @@ SCREENS = {
     "token": ("tokens?accessor=self&access=write&resource=key&name=shop/banner", "Allowed"),
     "policies": ("policies?name=deploy", "shop/secrets/"),
     "roles": ("roles", "on-call"),
+    "auth-methods": ("auth-methods?name=pipelines", "role: on-call"),
     "servers": ("servers", "Memory"),
 }
 """The address of every screen, and a text that it shows about the shop of `console_world`."""

@@ -12,6 +12,9 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any
 
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
 from proconsul.testing.datacenters.mesh import Mesh
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, Missing, until
 from proconsul.testing.worlds import AclSpec, Api, DatacenterSpec, World, WorldSpec, running_world
@@ -100,6 +103,13 @@ def _grant_access(api: Api) -> None:
     ]
     token_with(api, "deploy", "\n".join(rules), ExpirationTTL="20h")
     token_with(api, "monitoring", 'operator = "read"\nnode_prefix "" { policy = "read" }')
+    key = ec.generate_private_key(ec.SECP256R1()).public_key()
+    pem = key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
+    config = {"JWTValidationPubKeys": [pem], "ListClaimMappings": {"groups": "groups"}}
+    method = {"Type": "jwt", "MaxTokenTTL": "1h", "Config": config}
+    api.put("/v1/acl/auth-method/pipelines", method)
+    rule = {"BindType": "role", "BindName": "on-call", "Selector": "sre in list.groups"}
+    api.put("/v1/acl/binding-rule", {"AuthMethod": "pipelines", **rule})
     policies = [{"Name": "deploy"}, {"Name": "monitoring"}]
     api.put(
         "/v1/acl/role",

@@ -14,6 +14,7 @@ from console_browser import PHONE, Console, chromium, tab
 from console_world import register_many, shop, token_with
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from issuer_support import Issuer
 from playwright.sync_api import Browser, expect
 
 from proconsul.testing import peers
@@ -209,7 +210,8 @@ def test_a_policy_a_role_and_a_token_are_written_and_tried(console: Console) -> 
     console.submit("Save", Description="Ada", Expires="2h")
     console.follow("Ada")
     console.press("Edit")
-    console.submit("Save", Service="books")
+    console.submit("Save", Service="books", Templated="builtin/node:n1")
+    console.shows("builtin/node:n1")
     console.shows("service: books")
     console.page.get_by_label("with the name").fill("audit/2026")
     console.press("Try")
@@ -217,6 +219,28 @@ def test_a_policy_a_role_and_a_token_are_written_and_tried(console: Console) -> 
     console.press("Delete")
     console.submit("Delete")
     console.shows("Deleted Ada")
+
+
+def test_an_auth_method_is_written_and_signs_in(
+    console: Console, browser: Browser, world: World, api: Api
+) -> None:
+    issuer = Issuer()
+    console.visit("auth-methods")
+    console.press("New auth method")
+    console.submit("Save", Name="staff", Configuration=json.dumps(issuer.config()))
+    console.shows("nobody can log in")
+    console.press("New rule")
+    console.submit("Save", With="${value.name}")
+    console.shows("service: ${value.name}")
+    with tab(browser, world.url(world.servers()[0])) as visitor:
+        visitor.visit("tokens?accessor=self")
+        visitor.press("Use an auth method")
+        with visitor.page.expect_event("load"):
+            visitor.submit("Sign in", Auth="staff", JWT=issuer.sign())
+        visitor.shows("by a login with staff")
+        with visitor.page.expect_event("load"):
+            visitor.press("Sign out")
+    assert not api.get("/v1/acl/tokens", authmethod="staff")
 
 
 @pytest.mark.parametrize(

@@ -79,6 +79,18 @@ def acl_ready(agent: AgentProcess) -> AgentProcess:
     return agent
 
 
+def as_in_1_8(path: str, status: int, text: str) -> tuple[int, str]:
+    """Undoes what later versions changed in the ACL API. Lists of commands are passed with their route."""
+    if status == 404 and text.startswith("Requested policy does not exist"):
+        return 403, "ACL not found"
+    if "acl/tokens" in path:
+        text = re.sub(r'"SecretID": ?"[^"]*",\s*', "", text)
+    if "acl/policies" in path:
+        text = re.sub(r',\s*\{[^{}]*"builtin/global-read-only"[^{}]*\}', "", text)
+        text = re.sub(r"builtin/global-read-only:\n(?:   .*\n)+", "", text)
+    return status, text
+
+
 def plain(text: str, ids: dict[str, str] | None = None) -> str:
     """Without what no two agents have in common; ids by the order in which they were seen."""
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from acl_support import MASTER, acl_ready, acls, call, cli, plain
+from acl_support import MASTER, acl_ready, acls, as_in_1_8, call, cli, plain
 from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul
 
 pytestmark = needs_consul
@@ -136,6 +136,7 @@ def _played(agent: AgentProcess, steps: list[Step], saved: dict[str, str]) -> li
     for method, target, body in steps:
         path = f"/v1/acl/{_filled(target, saved)}"
         status, head, text = call(agent, method, path, _filled(body, saved))
+        status, text = as_in_1_8(path, status, text)
         if status == 200 and method == "PUT" and isinstance(body, dict):
             row = json.loads(text)
             saved.setdefault(
@@ -185,7 +186,10 @@ def test_who_may_not_manage(both: Pair) -> None:
             ("PUT", "bootstrap", None), ("PUT", "create", "{}"), ("POST", "rules/translate", ""),
         ):  # fmt: skip
             found = [call(agent, method, f"/v1/acl/{target}", body, token) for agent in both]
-            ours, theirs = ((status, head, len(plain(text))) for status, head, text in found)
+            ours, theirs = (
+                (status, head, len(plain(as_in_1_8(f"acl/{target}", status, text)[1])))
+                for status, head, text in found
+            )
             if target == "tokens":
                 ours, theirs = ours[:2], theirs[:2]
             assert ours == theirs, (token, method, target, found)
@@ -236,6 +240,8 @@ def _commanded(agent: AgentProcess, command: tuple[str, ...], rules: Path) -> li
             args = args.replace(name, value)
         stdin = STDIN if args.endswith(" -") or " - " in args else ""
         status, out, err = cli(agent, command, "acl", *args.split(), stdin=stdin)
+        if line.startswith("policy list"):
+            out = as_in_1_8("acl/policies", 200, out)[1]
         for name, prefix in (
             ("PID8", "policy create"),
             ("RID8", "role create"),

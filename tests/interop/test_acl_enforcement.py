@@ -28,6 +28,7 @@ from acl_matrix import (
     UNKNOWN,
     WRITES,
 )
+from acl_support import as_in_1_8
 from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
 
 from proconsul.testing.trees import differences
@@ -51,6 +52,7 @@ class Server:
             return status, "" if status == 200 else response.decode()
         # A real client says of an error that it came by RPC, ours does not.
         text = response.decode(errors="replace").replace("rpc error making call: ", "")
+        status, text = as_in_1_8(path, status, text)
         text = re.sub(r"127\.\d+\.\d+\.\d+", "<address>", text)
         text = re.sub(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", "<id>", text)
         try:

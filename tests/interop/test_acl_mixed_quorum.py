@@ -5,11 +5,12 @@ Costs two agents of each kind, about 10 s.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from acl_support import MASTER, acl_ready, acls, call, call_json
+from acl_support import MASTER, acl_ready, acls, as_in_1_8, call, call_json
 from agent_support import OURS, STEADY, THEIRS, AgentProcess, Agents, needs_consul, until
 
 pytestmark = needs_consul
@@ -43,7 +44,10 @@ def _same(pair: Pair) -> bool:
     """All rows with their indexes, hashes and times, each server by its own state."""
     for noun in ("policies", "roles", "tokens", "list"):
         leader, follower = (
-            call_json(agent, "GET", f"/v1/acl/{noun}?stale", token=MASTER) for agent in pair
+            as_in_1_8(
+                f"acl/{noun}", 200, json.dumps(call_json(agent, "GET", f"/v1/acl/{noun}?stale"))
+            )
+            for agent in pair
         )
         if leader != follower:
             return False

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from acl_support import MASTER, acl_ready, acls, call, call_json
+from acl_support import MASTER, acl_ready, acls, as_in_1_8, call, call_json
 from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
 
 pytestmark = needs_consul
@@ -40,6 +40,7 @@ def pair(
 def _rows(agent: AgentProcess, noun: str) -> list[str]:
     """What is replicated, without what each datacenter counts for itself."""
     rows = call_json(agent, "GET", f"/v1/acl/{noun}")
+    rows = json.loads(as_in_1_8(f"acl/{noun}", 200, json.dumps(rows))[1])
     return sorted(
         json.dumps({k: v for k, v in row.items() if not k.endswith("Index")}, sort_keys=True)
         for row in rows

@@ -15,6 +15,7 @@ from functools import partial
 from typing import Any
 
 import pytest
+from acl_support import as_in_1_8
 from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
 from parity_steps import GROUPS, NOBODY, Step
 
@@ -140,6 +141,9 @@ class Side:
             status, headers, response = self.agent.request(step.method, target, body)
         except http.client.RemoteDisconnected:
             return BROKEN_OFF
+        if target.startswith("/v1/acl/"):
+            status, text = as_in_1_8(target, status, response.decode())
+            response = text.encode()
         for name, field in (step.save or {}).items():
             self.saved[name] = str(json.loads(response)[field]) if status == 200 else NOBODY
         kept = {k: headers[k] for k in COMPARED if k in headers}

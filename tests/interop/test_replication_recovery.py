@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from acl_support import MASTER, acl_ready, acls, call, call_json, cli
+from acl_support import MASTER, acl_ready, acls, as_in_1_8, call, call_json, cli
 from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
 
 from proconsul.testing.datacenters.pki import REPLICATION_RULES
@@ -58,7 +59,8 @@ def fill(primary: AgentProcess, secondary: AgentProcess, source: str) -> None:
 def contents(agent: AgentProcess) -> list[Any]:
     paths = {INTENTIONS: "ID", "/v1/config/service-defaults": "Name", "/v1/acl/policies": "ID"}
     rows = [
-        sorted(row[key] for row in call_json(agent, "GET", path)) for path, key in paths.items()
+        sorted(row[key] for row in json.loads(as_in_1_8(path, 200, call(agent, "GET", path)[2])[1]))
+        for path, key in paths.items()
     ]
     return [*rows, call_json(agent, "GET", "/v1/connect/ca/roots")["ActiveRootID"]]
 

@@ -18,13 +18,18 @@ GROUP_HELP: dict[str, str] = {
 
       $ proconsul acl set-agent-token agent 0bc6bc46-f25e-4262-b2d9-ffbe1d96be6f""",
     "acl auth-method": """
-  Shows the ways to log in that Consul servers have set up.
+  Manages the ways to log in.
 
       $ proconsul acl auth-method list""",
     "acl binding-rule": """
-  Shows the permissions that a login grants.
+  Manages the permissions that a login grants.
 
       $ proconsul acl binding-rule list""",
+    "acl templated-policy": """
+  Shows built-in rules that tokens and roles can use without a policy.
+
+      $ proconsul acl templated-policy list
+      $ proconsul acl token create -templated-policy builtin/service -var name:web""",
     "acl policy": """
   Manages policies: named sets of rules.
 

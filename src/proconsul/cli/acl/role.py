@@ -5,15 +5,15 @@ from __future__ import annotations
 import json
 
 from proconsul.cli.acl import support as s
-from proconsul.cli.acl import usage
+from proconsul.cli.acl import templated_policy, usage
 from proconsul.cli.command import NAMESPACED_FLAGS, Command, connect
 from proconsul.cli.errors import CommandError, UsageError
 from proconsul.config.goflags import Parsed, string_flag
 from proconsul.util.goquote import go_quote
 
 _FIELDS = (
-    "ID", "Name", "Description", "Policies", "ServiceIdentities", "NodeIdentities", "Hash!",
-    "CreateIndex", "ModifyIndex", "Namespace",
+    "ID", "Name", "Description", "Policies", "ServiceIdentities", "NodeIdentities", "TemplatedPolicies",
+    "Hash!", "CreateIndex", "ModifyIndex", "Namespace",
 )  # fmt: skip
 _LIST, _PATH = "/v1/acl/roles", "/v1/acl/role"
 
@@ -31,7 +31,8 @@ def _show(parsed: Parsed, row: s.AclRow) -> int:
 def _create(parsed: Parsed) -> int:
     if not parsed["name"]:
         raise UsageError("Missing require '-name' flag")
-    if not any(
+    templated = templated_policy.given(parsed)
+    if not templated and not any(
         parsed[flag] for flag in ("policy-name", "policy-id", "service-identity", "node-identity")
     ):
         raise CommandError(
@@ -46,6 +47,7 @@ def _create(parsed: Parsed) -> int:
         "ServiceIdentities": s.service_identities(parsed),
         "NodeIdentities": s.node_identities(parsed),
     }
+    templated_policy.attach(role, templated)
     what = "Failed to create new role"
     return _show(parsed, json.loads(s.attempt(what, lambda: client.put_json(_PATH, role))))
 
@@ -91,6 +93,9 @@ def _update(parsed: Parsed) -> int:
             "ServiceIdentities": s.merged_services(old.get("ServiceIdentities"), services),
             "NodeIdentities": s.merged_nodes(old.get("NodeIdentities"), nodes),
         }
+    templated_policy.attach(
+        role, templated_policy.updated(parsed, {} if parsed["no-merge"] else old)
+    )
     what = f"Error updating role {shown}"
     return _show(parsed, json.loads(s.attempt(what, lambda: client.put_json(path, role))))
 
@@ -115,7 +120,9 @@ _DESCRIPTION = string_flag("description", "A description of the role")
 _SHOWN = (s.meta_flag("role"), s.FORMAT_FLAG, *NAMESPACED_FLAGS)
 _CONTENT = (_NAME, _DESCRIPTION, *s.link_flags("role", roles=False), *_SHOWN)
 
-CREATE = Command(usage.ROLE_CREATE, _create, _CONTENT)
+CREATE = Command(
+    usage.ROLE_CREATE, _create, (*templated_policy.flags(), templated_policy.VAR_FLAG, *_CONTENT)
+)
 READ = Command(usage.ROLE_READ, _read, (_ID, _NAME, *_SHOWN))
 UPDATE = Command(
     usage.ROLE_UPDATE,
@@ -123,6 +130,7 @@ UPDATE = Command(
     (
         _ID,
         s.no_merge_flag("role"),
+        *templated_policy.UPDATE_FLAGS,
         *_CONTENT,
     ),
 )

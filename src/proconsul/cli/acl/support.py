@@ -11,7 +11,7 @@ from typing import Any
 
 from proconsul.cli.client import Client
 from proconsul.cli.command import load_data, out
-from proconsul.cli.errors import CommandError, error_prefix
+from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, strings_flag
 from proconsul.util.goquote import go_quote
 
@@ -75,6 +75,18 @@ def no_merge_flag(noun: str) -> Flag:
     )
 
 
+def require_flags(parsed: Parsed, *names: str) -> None:
+    """Raises `UsageError` for the first of these flags that has no value."""
+    for name in names:
+        if not parsed[name]:
+            raise UsageError(f"Missing required '-{name}' flag")
+
+
+def given_fields(parsed: Parsed, field_of_flag: dict[str, str]) -> AclRow:
+    """Returns the fields whose flags are on the command line, even with an empty value."""
+    return {field: parsed[flag] for flag, field in field_of_flag.items() if flag in parsed.given}
+
+
 def attempt(what: str, work: Callable[[], Any]) -> Any:
     """Returns the result of `work`. If it fails, `what` comes first in the error's text."""
     with error_prefix(what):
@@ -114,6 +126,8 @@ def policy_id(client: Client, part: str) -> str:
     """Returns the only policy id that begins with `part`. Raises CommandError."""
     if part == "global-management":
         return POLICY_MANAGEMENT_ID
+    if part == "builtin/global-read-only":
+        return id_by_name(client, "/v1/acl/policies", part, "policy")
     return _of_part(client, "/v1/acl/policies", part, "ID", "policy")
 
 
@@ -197,9 +211,9 @@ def merged_nodes(have: Sequence[AclRow] | None, more: Sequence[AclRow]) -> list[
 
 
 def delete(client: Client, noun: str, row_id: str) -> int:
-    """Deletes a token, policy or role. Raises CommandError."""
+    """Deletes a row of any kind. Raises CommandError."""
     shown = go_quote(row_id)
-    path = f"/v1/acl/{noun}/{row_id}"
+    path = f"/v1/acl/{noun.replace(' ', '-')}/{row_id}"
     attempt(f"Error deleting {noun} {shown}", lambda: client.delete(path))
     out(f"{noun.capitalize()} {shown} deleted successfully")
     return 0
@@ -274,7 +288,22 @@ def identity_lines(row: AclRow, indent: str = "") -> str:
             f"{indent}   {identity['NodeName']} (Datacenter: {identity['Datacenter']})\n"
             for identity in nodes
         )
-    return text
+    return text + template_lines(row, indent)
+
+
+def template_name(variables: AclRow | None) -> str:
+    """Returns the variable `name` of a templated policy, in any spelling, or ""."""
+    return next((value for key, value in (variables or {}).items() if key.lower() == "name"), "")
+
+
+def template_lines(row: AclRow, indent: str = "") -> str:
+    text = ""
+    for policy in row.get("TemplatedPolicies") or ():
+        text += f"{indent}   {policy['TemplateName']}\n"
+        if name := template_name(policy.get("TemplateVariables")):
+            text += f"{indent}      Name: {name}\n"
+        text += f"{indent}      Datacenters: {', '.join(policy.get('Datacenters') or ['all'])}\n"
+    return text and f"{indent}Templated Policies:\n{text}"
 
 
 def service_lines(title: str, row: AclRow, indent: str = "") -> str:

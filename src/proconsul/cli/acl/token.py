@@ -6,32 +6,38 @@ import json
 from functools import partial
 
 from proconsul.cli.acl import support as s
-from proconsul.cli.acl import usage
+from proconsul.cli.acl import templated_policy, usage
 from proconsul.cli.command import API_FLAGS, NAMESPACED_FLAGS, Command, connect, load_file
 from proconsul.cli.errors import CommandError
-from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag
+from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, strings_flag
 from proconsul.util.goduration import parse_duration_ns
 from proconsul.util.goquote import go_quote
 
 _FIELDS = (
     "CreateIndex", "ModifyIndex", "AccessorID", "SecretID", "Description", "Policies", "Roles",
-    "ServiceIdentities", "NodeIdentities", "Local", "AuthMethod", "ExpirationTTL",
+    "ServiceIdentities", "NodeIdentities", "TemplatedPolicies", "Local", "AuthMethod", "ExpirationTTL",
     "ExpirationTime", "CreateTime", "Hash", "Rules", "Namespace",
 )  # fmt: skip
 _STUB_FIELDS = (
-    "CreateIndex", "ModifyIndex", "AccessorID", "Description", "Policies", "Roles",
-    "ServiceIdentities", "NodeIdentities", "Local", "AuthMethod", "ExpirationTime", "CreateTime",
-    "Hash!", "Legacy", "Namespace",
+    "CreateIndex", "ModifyIndex", "AccessorID", "SecretID", "Description", "Policies", "Roles",
+    "ServiceIdentities", "NodeIdentities", "TemplatedPolicies", "Local", "AuthMethod", "ExpirationTime",
+    "CreateTime", "Hash!", "Legacy", "Namespace",
 )  # fmt: skip
 _PATH = "/v1/acl/token"
-_LINKS = (
-    "policy-name", "policy-id", "role-name", "role-id", "service-identity", "node-identity",
-)  # fmt: skip
+_GRANTS = {
+    "Policies": ("merge-policies", "policy-name", "policy-id"),
+    "Roles": ("merge-roles", "role-name", "role-id"),
+    "ServiceIdentities": ("merge-service-identities", "service-identity"),
+    "NodeIdentities": ("merge-node-identities", "node-identity"),
+}
+"""For each field, the flag that keeps its items, and the flags that give new ones."""
+_LINKS = [flag for _, *flags in _GRANTS.values() for flag in flags]
+_LATER_FLAGS = ("accessor-id", "append-", "replace-")
 
 
-def _head(row: s.AclRow, *, secret: bool) -> str:
+def _head(row: s.AclRow) -> str:
     text = f"AccessorID:       {row['AccessorID']}\n"
-    if secret:
+    if "SecretID" in row:
         text += f"SecretID:         {row['SecretID']}\n"
     if row.get("Namespace"):
         text += f"Namespace:        {row['Namespace']}\n"
@@ -46,7 +52,7 @@ def _head(row: s.AclRow, *, secret: bool) -> str:
 
 
 def pretty(row: s.AclRow, *, meta: bool) -> str:
-    text = _head(row, secret=True)
+    text = _head(row)
     if meta:
         text += s.meta_lines(row, 18)
     text += s.link_lines("Policies", row.get("Policies"))
@@ -58,16 +64,12 @@ def pretty(row: s.AclRow, *, meta: bool) -> str:
 
 
 def _pretty_stub(row: s.AclRow, *, meta: bool) -> str:
-    text = _head(row, secret=False) + f"Legacy:           {str(row['Legacy']).lower()}\n"
+    text = _head(row) + f"Legacy:           {str(row['Legacy']).lower()}\n"
     if meta:
         text += s.meta_lines(row, 18)
     text += s.link_lines("Policies", row.get("Policies"))
     text += s.link_lines("Roles", row.get("Roles"))
-    text += s.service_lines("Service Identities", row)
-    if row.get("NodeIdentities"):
-        # Consul prints the service identities a second time here.
-        text += s.service_lines("Service Identities", row) or "Service Identities:\n"
-    return text
+    return text + s.identity_lines(row)
 
 
 def _show(parsed: Parsed, row: s.AclRow, *, meta: bool) -> int:
@@ -75,7 +77,8 @@ def _show(parsed: Parsed, row: s.AclRow, *, meta: bool) -> int:
 
 
 def _create(parsed: Parsed) -> int:
-    if not any(parsed[flag] for flag in _LINKS):
+    templated = templated_policy.given(parsed)
+    if not templated and not any(parsed[flag] for flag in _LINKS):
         raise CommandError(
             "Cannot create a token without specifying -policy-name, -policy-id, -role-name,"
             " -role-id, -service-identity, or -node-identity at least once"
@@ -91,6 +94,7 @@ def _create(parsed: Parsed) -> int:
     token["NodeIdentities"] = s.node_identities(parsed)
     token["Policies"] = s.links(client, parsed, "policy")
     token["Roles"] = s.links(client, parsed, "role")
+    templated_policy.attach(token, templated)
     row = json.loads(s.attempt("Failed to create new token", lambda: client.put_json(_PATH, token)))
     return _show(parsed, row, meta=parsed["meta"])
 
@@ -103,6 +107,8 @@ def _found(parsed: Parsed) -> str:
 
 def _read(parsed: Parsed) -> int:
     client = connect(parsed)
+    if parsed["expanded"]:
+        return _read_expanded(parsed)
     if parsed["self"]:
         row = s.attempt("Error reading token", lambda: client.get(f"{_PATH}/self"))
     elif not parsed["id"]:
@@ -112,6 +118,38 @@ def _read(parsed: Parsed) -> int:
         what = f"Error reading token {go_quote(accessor)}"
         row = s.attempt(what, lambda: client.get(f"{_PATH}/{accessor}"))
     return _show(parsed, row, meta=parsed["meta"])
+
+
+def _read_expanded(parsed: Parsed) -> int:
+    from proconsul.cli.acl.expanded import expanded_lines
+
+    if parsed["self"] or not parsed["id"]:
+        raise CommandError("-expanded needs -accessor-id, and cannot be used with -self")
+    path = f"{_PATH}/{_found(parsed)}"
+    row = s.attempt("Error reading token", lambda: connect(parsed).get(path, {"expanded": "true"}))
+    if "ExpandedPolicies" not in row:
+        raise CommandError("This agent is too old for -expanded: read the token without it")
+    meta = s.meta_lines(row, 18) if parsed["meta"] else ""
+    return s.show(parsed, row, _head(row) + meta + expanded_lines(row))
+
+
+def _merges(parsed: Parsed, field: str) -> bool:
+    """Returns True if an update keeps the present items of a field. Renames its `-append-` flags.
+
+    Consul's old flags drop the kinds that a command does not mention. A command that uses a later flag
+    changes only what it mentions.
+    """
+    merge, *flags = _GRANTS[field]
+    replaces = any(parsed[flag] for flag in flags)
+    for flag in flags:
+        if appended := parsed[f"append-{flag}"]:
+            if replaces:
+                raise CommandError(f"Cannot combine -append-{flag} with -{' or -'.join(flags)}")
+            parsed.given[flag] = appended
+    is_later = any(
+        word.lstrip("-").startswith(_LATER_FLAGS) for word in parsed.argv if word[:1] == "-"
+    )
+    return bool(parsed[merge]) or (is_later and not replaces)
 
 
 def _update(parsed: Parsed) -> int:
@@ -126,17 +164,17 @@ def _update(parsed: Parsed) -> int:
         del token["Rules"]
     if parsed["description"]:
         token["Description"] = parsed["description"]
-    services, nodes = s.service_identities(parsed), s.node_identities(parsed)
-    policies, roles = s.links(client, parsed, "policy"), s.links(client, parsed, "role")
-    token["Policies"] = s.merged_links(
-        token.get("Policies") if parsed["merge-policies"] else (), policies
-    )
-    token["Roles"] = s.merged_links(token.get("Roles") if parsed["merge-roles"] else (), roles)
-    if parsed["merge-service-identities"]:
-        services = s.merged_services(token.get("ServiceIdentities"), services)
-    if parsed["merge-node-identities"]:
-        nodes = s.merged_nodes(token.get("NodeIdentities"), nodes)
-    token |= {"ServiceIdentities": services, "NodeIdentities": nodes}
+    merged = {field for field in _GRANTS if _merges(parsed, field)}
+    old = {field: token.get(field) if field in merged else () for field in _GRANTS}
+    token |= {
+        "ServiceIdentities": s.merged_services(
+            old["ServiceIdentities"], s.service_identities(parsed)
+        ),
+        "NodeIdentities": s.merged_nodes(old["NodeIdentities"], s.node_identities(parsed)),
+        "Policies": s.merged_links(old["Policies"], s.links(client, parsed, "policy")),
+        "Roles": s.merged_links(old["Roles"], s.links(client, parsed, "role")),
+    }
+    templated_policy.attach(token, templated_policy.updated(parsed, token))
     what = f"Failed to update token {accessor}"
     row = json.loads(s.attempt(what, lambda: client.put_json(path, token)))
     return _show(parsed, row, meta=parsed["meta"])
@@ -177,7 +215,10 @@ def _bootstrap(parsed: Parsed) -> int:
     return _show(parsed, row, meta=False)
 
 
-_ID = s.id_flag("token", "Accessor ID")
+_ID = (
+    s.id_flag("token", "Accessor ID")._replace(name="accessor-id", dest="id"),
+    string_flag("id", "The old name of -accessor-id"),
+)
 _DESCRIPTION = string_flag("description", "A description of the token")
 _SHOWN = (s.FORMAT_FLAG, *NAMESPACED_FLAGS)
 _META = s.meta_flag("token")
@@ -204,6 +245,8 @@ CREATE = Command(
         ),
         _DESCRIPTION,
         _META,
+        *templated_policy.flags(),
+        templated_policy.VAR_FLAG,
         *s.link_flags("token", roles=True),
         *_SHOWN,
     ),
@@ -212,7 +255,8 @@ READ = Command(
     usage.TOKEN_READ,
     _read,
     (
-        _ID,
+        *_ID,
+        bool_flag("expanded", "Show the rules of its policies, roles and identities"),
         bool_flag(
             "self", "Read the token that the command itself uses, instead of one with an -id"
         ),
@@ -224,8 +268,13 @@ UPDATE = Command(
     usage.TOKEN_UPDATE,
     _update,
     (
-        _ID,
+        *_ID,
         _DESCRIPTION,
+        *(
+            strings_flag(f"append-{flag}", f"Like -{flag}, but keeps the present ones")
+            for flag in _LINKS
+        ),
+        *templated_policy.UPDATE_FLAGS,
         _merge("policies"),
         _merge("roles"),
         _merge("service identities"),
@@ -241,9 +290,9 @@ UPDATE = Command(
         *_SHOWN,
     ),
 )
-DELETE = Command(usage.TOKEN_DELETE, _delete, (_ID, *NAMESPACED_FLAGS))
+DELETE = Command(usage.TOKEN_DELETE, _delete, (*_ID, *NAMESPACED_FLAGS))
 LIST = Command(usage.TOKEN_LIST, _list, (_META, *_SHOWN))
-CLONE = Command(usage.TOKEN_CLONE, _clone, (_ID, _DESCRIPTION, *_SHOWN))
+CLONE = Command(usage.TOKEN_CLONE, _clone, (*_ID, _DESCRIPTION, *_SHOWN))
 BOOTSTRAP = Command(
     usage.BOOTSTRAP,
     _bootstrap,

@@ -70,6 +70,30 @@ Usage: proconsul acl auth-method read -name NAME [options]
 
       $ proconsul acl auth-method read -name minikube"""
 
+METHOD_CREATE = """
+Usage: proconsul acl auth-method create [options]
+
+  Lets programs log in with the JWTs of an issuer, or with the service accounts of
+  Kubernetes. Binding rules decide what they may do.
+
+      $ proconsul acl auth-method create -name ci -type jwt -max-token-ttl 1h \\
+          -config '{"JWKSURL": "https://ci.example/keys", "BoundAudiences": ["consul"]}'"""
+
+METHOD_UPDATE = """
+Usage: proconsul acl auth-method update [options]
+
+  Changes an auth method. What is not given stays as it is, unless -no-merge is set.
+  -config replaces the whole configuration.
+
+      $ proconsul acl auth-method update -name ci -max-token-ttl 15m"""
+
+METHOD_DELETE = """
+Usage: proconsul acl auth-method delete [options]
+
+  Deletes an auth method with its binding rules and all tokens that it has issued.
+
+      $ proconsul acl auth-method delete -name ci"""
+
 RULES = """
 Usage: proconsul acl binding-rule list [options]
 
@@ -84,6 +108,50 @@ Usage: proconsul acl binding-rule read -id ID [options]
   Shows a binding rule. The beginning of its ID is enough if no other has the same.
 
       $ proconsul acl binding-rule read -id 43cb72df"""
+
+RULE_CREATE = """
+Usage: proconsul acl binding-rule create [options]
+
+  Grants an identity, a role or a policy to the logins that match a selector.
+
+      $ proconsul acl binding-rule create -method minikube -bind-type service \\
+          -bind-name '${serviceaccount.name}' -selector 'serviceaccount.namespace == shop'"""
+
+RULE_UPDATE = """
+Usage: proconsul acl binding-rule update [options]
+
+  Changes a binding rule for later logins. What is not given stays as it is, unless
+  -no-merge is set.
+
+      $ proconsul acl binding-rule update -id 43cb72df -bind-type role -bind-name shop"""
+
+RULE_DELETE = """
+Usage: proconsul acl binding-rule delete [options]
+
+  Deletes a binding rule. Tokens of earlier logins keep their permissions.
+
+      $ proconsul acl binding-rule delete -id 43cb72df"""
+
+TEMPLATE_LIST = """
+Usage: proconsul acl templated-policy list [options]
+
+  Lists the names of the templated policies.
+
+      $ proconsul acl templated-policy list"""
+
+TEMPLATE_READ = """
+Usage: proconsul acl templated-policy read [options]
+
+  Shows the purpose and the variables of a templated policy.
+
+      $ proconsul acl templated-policy read -name builtin/dns -meta"""
+
+TEMPLATE_PREVIEW = """
+Usage: proconsul acl templated-policy preview [options]
+
+  Shows the rules of a templated policy with these variables.
+
+      $ proconsul acl templated-policy preview -name builtin/service -var name:web"""
 
 POLICY_CREATE = """
 Usage: proconsul acl policy create -name NAME [options]
@@ -202,9 +270,13 @@ TOKEN_UPDATE = """
 Usage: proconsul acl token update [options]
 
   Changes a token. Policies, roles and identities that are given replace those of
-  the token; the -merge options keep the old ones, too.
+  the same kind, and the -append options add to them.
 
-      $ proconsul acl token update -id 986193 -policy-name operators -merge-policies
+      $ proconsul acl token update -accessor-id 986193 -append-policy-name operators
+
+  With -id and no -append option, the kinds that are not given are removed, as in
+  Consul 1.8, unless their -merge options are set.
+
       $ proconsul acl token update -id 986193 -description "On call" -merge-policies -merge-roles"""
 
 TOKEN_DELETE = """
@@ -217,7 +289,7 @@ Usage: proconsul acl token delete [options] -id TOKEN
 TOKEN_LIST = """
 Usage: proconsul acl token list [options]
 
-  Lists the tokens without their secrets.
+  Lists the tokens. Their secrets are hidden unless you have acl = "write".
 
       $ proconsul acl token list
       $ proconsul acl token list -format json"""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from msgspec import Raw, field
+from msgspec import UNSET, Raw, UnsetType, field
 
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL
@@ -124,7 +124,9 @@ class ACLPolicyGetRequest(_Read, frozen=True, gc=False):
 
 
 class ACLPolicyListRequest(_Read, frozen=True, gc=False):
-    pass
+    """`include_unstored` adds built-in policies that were never used. Replication does not ask for them."""
+
+    include_unstored: bool | UnsetType = UNSET
 
 
 class ACLPolicyListResponse(QueryMeta, frozen=True, gc=False):

@@ -1,7 +1,7 @@
 """The rows of the ACL system (`agent/structs/acl.go`): tokens, policies, roles, and what refers to them.
 
-Their hashes, with which replication detects differences, are Consul's (`SetHash`). Secrets are only in
-`ACLToken.secret_id`. `domain.acl.requests` has the requests and responses.
+Their hashes, with which replication detects differences, are Consul's (`SetHash`). Secrets are in
+`secret_id` and in the `config` of auth methods. `domain.acl.requests` has the requests and responses.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from proconsul.domain.json_view import DurationString
 from proconsul.wire.gotime import ZERO_TIME_NS, decode_time
 
 POLICY_MANAGEMENT_ID = "00000000-0000-0000-0000-000000000001"
+POLICY_READ_ONLY_ID = "00000000-0000-0000-0000-000000000002"
 TOKEN_ANONYMOUS_ID = "00000000-0000-0000-0000-000000000002"  # an accessor ID, not a secret
 RESERVED_PREFIX = "00000000-0000-0000-0000-0000000000"
 """IDs with this prefix belong to the system."""
@@ -185,9 +186,10 @@ class ACLToken(GoStruct, frozen=True, gc=False):
 
 
 class ACLTokenListStub(GoStruct, frozen=True, gc=False):
-    """A token without its secret."""
+    """A token in a list. Lists of Consul 1.8 have no secrets."""
 
     accessor_id: str = ""
+    secret_id: Annotated[str | UnsetType, _LATER] = UNSET
     description: str = ""
     policies: Annotated[list[ACLLink] | None, Tag.OMIT_EMPTY] = None
     roles: Annotated[list[ACLLink] | None, Tag.OMIT_EMPTY] = None

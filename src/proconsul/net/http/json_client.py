@@ -71,12 +71,13 @@ async def call_json(
         parts = split_url(url)
         shown = f"{parts.scheme}://{parts.netloc}{parts.path}"
         async with asyncio.timeout(TIMEOUT_S):
-            for _ in range(1 + REDIRECTS_MAX):
-                response = await _send(parts, tls, headers or {}, body)
+            response = await _send(parts, tls, headers or {}, body)
+            for _ in range(REDIRECTS_MAX):
                 if response.status // 100 != 3 or headers or body is not None:
                     break
                 referrer = parts.geturl()
                 parts = split_url(urljoin(referrer, response.location), referrer=referrer)
+                response = await _send(parts, tls, {}, None)
         if response.status // 100 == 2:
             return msgspec.json.decode(response.body, type=result)
         problem = f"status {response.status}"

@@ -19,6 +19,7 @@ from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.checks import new_id
 from proconsul.server.acl.filtering import require
+from proconsul.server.acl.read_only import store_if_linked
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.reads import RequestError, read
 from proconsul.state.table import AUTH_METHODS, BINDING_RULES
@@ -74,8 +75,16 @@ class BindingRules:
             raise RequestError(f"invalid Binding Rule: Selector is invalid: {error}") from None
         if problem := _target_problem(rule, blank):
             raise RequestError(f"Invalid Binding Rule: {problem}")
-        if rule.bind_type in (bindings.POLICY, bindings.TEMPLATE):
-            self._system.refuse_beside_consul(f"the BindType {rule.bind_type}")
+        if (
+            rule.bind_type in (bindings.POLICY, bindings.TEMPLATE)
+            and self._context.has_consul_servers()
+        ):
+            raise RequestError(
+                f"{self._context.datacenter} has a server of Consul 1.8, which fails logins with the "
+                f"BindType {rule.bind_type}: bind a role, or replace that server with proconsul"
+            )
+        if rule.bind_type == bindings.POLICY:
+            await store_if_linked(self._system, [t.ACLLink(name=rule.bind_name)])
         command = r.ACLBindingRuleBatchSetRequest([rule])
         await self._context.apply(MessageType.ACL_BINDING_RULE_SET, command)
         return self._find(rule.id) or rule

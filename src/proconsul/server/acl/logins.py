@@ -27,6 +27,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import checkpoint, run_steps
+from proconsul.server.acl.read_only import store_if_linked
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.acl.tokens import Tokens
 from proconsul.server.reads import RequestError
@@ -49,7 +50,7 @@ class Logins:
         validator = await self._system.validators.get(method)
         identity = await validator.verify(auth.bearer_token, self._context.unix_ns() / 1e9)
         async with self._context.shared_writes.admit():
-            token = self._bind(await self._matching_rules(method, identity), identity)
+            token = await self._bind(await self._matching_rules(method, identity), identity)
             if not self._method(method.name).is_same(method):
                 raise RequestError("the auth method was changed during the login: log in again")
             if not has_links(token):
@@ -95,7 +96,9 @@ class Logins:
                 raise RequestError(f"binding rule {rule.id}: {error}") from None
         return matching
 
-    def _bind(self, rules: list[t.ACLBindingRule], identity: bindings.LoginIdentity) -> t.ACLToken:
+    async def _bind(
+        self, rules: list[t.ACLBindingRule], identity: bindings.LoginIdentity
+    ) -> t.ACLToken:
         """Returns a token with what the rules grant."""
         names, templates = defaultdict[str, list[str]](list), []
         for rule in rules:
@@ -106,6 +109,9 @@ class Logins:
                     names[rule.bind_type].append(bindings.bound_name(rule, identity.variables))
             except DomainError as error:
                 raise PermissionDeniedError(f"binding rule {rule.id}: {error}") from None
+        await store_if_linked(
+            self._system, [t.ACLLink(name=name) for name in names[bindings.POLICY]]
+        )
         here = self._context.datacenter
         return t.ACLToken(
             policies=self._links(POLICIES, names[bindings.POLICY]),

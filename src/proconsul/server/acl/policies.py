@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.identities import linked_policies
@@ -11,11 +13,18 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.checks import identified, rows_of_token
 from proconsul.server.acl.filtering import require
+from proconsul.server.acl.read_only import READ_ONLY, is_missing, store_if_linked
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.reads import RequestError, meta, read
+from proconsul.state.keys import uuid_key
 from proconsul.state.table import POLICIES
+from proconsul.util.gocase import go_lower
 
-_BUILTIN = "builtin global-management policy"
+_BUILTIN = {
+    t.POLICY_MANAGEMENT_ID: ("builtin global-management", t.MANAGEMENT_RULES),
+    READ_ONLY.id: (READ_ONLY.name, READ_ONLY.rules),
+}
+"""By ID: the name in errors, and the rules."""
 
 
 class Policies:
@@ -24,6 +33,7 @@ class Policies:
 
     async def read(self, request: r.ACLPolicyGetRequest, call: Call) -> r.ACLPolicyResponse:
         require(call.authorizer.acl_read())
+        wanted = t.ACLLink(request.policy_id, request.policy_name)
         return await read(
             self._context,
             request,
@@ -32,16 +42,23 @@ class Policies:
                 if request.policy_id
                 else self._rows.by_name(POLICIES, request.policy_name)
             ),
-            lambda found: {"policy": found},
+            lambda found: {"policy": READ_ONLY if is_missing(self._system, wanted) else found},
             r.ACLPolicyResponse,
         )
 
     async def list(self, request: r.ACLPolicyListRequest, call: Call) -> r.ACLPolicyListResponse:
         require(call.authorizer.acl_read())
+
+        def build(stubs: list[t.ACLPolicyListStub]) -> dict[str, Any]:
+            is_wanted = request.include_unstored and not self._context.has_consul_servers()
+            if is_wanted and stubs and all(stub.id != READ_ONLY.id for stub in stubs):
+                stubs.insert(1, t.stub_of(READ_ONLY, t.ACLPolicyListStub))  # sorted by ID
+            return {"policies": stubs or None}
+
         return await self._system.listed(
             request,
             lambda: self._rows.all(POLICIES),
-            lambda stubs: {"policies": stubs or None},
+            build,
             r.ACLPolicyListResponse,
             lambda row: t.stub_of(row, t.ACLPolicyListStub),
         )
@@ -69,12 +86,20 @@ class Policies:
 
     async def set(self, request: r.ACLPolicySetRequest, call: Call) -> t.ACLPolicy:
         require(call.authorizer.acl_write())
+        await store_if_linked(self._system, [t.ACLLink(request.policy.id)])
         policy = identified(self._rows, POLICIES, request.policy)
-        if policy.id == t.POLICY_MANAGEMENT_ID:
+        if policy.id in _BUILTIN:
+            name, rules = _BUILTIN[policy.id]
             if policy.datacenters is not None:
-                raise RequestError(f"Changing the Datacenters of the {_BUILTIN} is not permitted")
-            if policy.rules != t.MANAGEMENT_RULES:
-                raise RequestError(f"Changing the Rules for the {_BUILTIN} is not permitted")
+                raise RequestError(
+                    f"Changing the Datacenters of the {name} policy is not permitted"
+                )
+            if policy.rules != rules:
+                raise RequestError(f"Changing the Rules for the {name} policy is not permitted")
+        if go_lower(policy.name).startswith("builtin/") and policy.id != READ_ONLY.id:
+            raise RequestError(
+                "Invalid Policy: invalid Name. Names cannot be prefixed with 'builtin/'"
+            )
         await self._system.check_rules(
             policy.name, policy.rules, Syntax.LEGACY if policy.syntax else Syntax.CURRENT
         )
@@ -85,11 +110,11 @@ class Policies:
 
     async def delete(self, request: r.ACLPolicyDeleteRequest, call: Call) -> str:
         require(call.authorizer.acl_write())
+        if builtin := _BUILTIN.get(uuid_key(request.policy_id)):
+            raise RequestError(f"Delete operation not permitted on the {builtin[0]} policy")
         policy = self._rows.by_id(POLICIES, request.policy_id).value
         if policy is None:
             return ""
-        if policy.id == t.POLICY_MANAGEMENT_ID:
-            raise RequestError(f"Delete operation not permitted on the {_BUILTIN}")
         command = r.ACLPolicyBatchDeleteRequest([policy.id])
         await self._system.write(MessageType.ACL_POLICY_DELETE, command, "policy", policy.id)
         return policy.name

@@ -6,9 +6,11 @@ Each class reads one kind in the primary and in our own state, and makes the com
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator, Sequence
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.domain.acl import requests as r
@@ -24,6 +26,10 @@ from proconsul.state.acl_queries import AclQueries
 from proconsul.state.table import POLICIES, ROLES, Table
 from proconsul.util.errors import ProconsulError
 from proconsul.wire.gotime import decode_time
+
+log = logging.getLogger("proconsul.replication")
+
+Owner = TypeVar("Owner", t.ACLRole, t.ACLToken)
 
 READ_IDS_MAX = 4096
 """How many rows are requested in one call. A request is encoded in one call, and its size is limited."""
@@ -166,7 +172,7 @@ class ReplicatedRoles:
         return MessageType.ACL_ROLE_DELETE, r.ACLRoleBatchDeleteRequest(ids)
 
     def upsert(self, rows: Sequence[t.ACLRole]) -> tuple[MessageType, Any]:
-        command = r.ACLRoleBatchSetRequest(list(rows), allow_missing_links=True)
+        command = r.ACLRoleBatchSetRequest(_storable(self._context, rows), allow_missing_links=True)
         return MessageType.ACL_ROLE_SET, command
 
 
@@ -237,9 +243,20 @@ class ReplicatedTokens:
 
     def upsert(self, rows: Sequence[t.ACLToken]) -> tuple[MessageType, Any]:
         command = r.ACLTokenBatchSetRequest(
-            list(rows), allow_missing_links=True, from_replication=True
+            _storable(self._context, rows), allow_missing_links=True, from_replication=True
         )
         return MessageType.ACL_TOKEN_SET, command
+
+
+def _storable(context: ServerContext, rows: Sequence[Owner]) -> list[Owner]:
+    """Drops templated policies while Consul is in Raft. Refusing them would hold up all other changes."""
+    if not any(row.templated_policies for row in rows) or not context.has_consul_servers():
+        return list(rows)
+    log.warning(
+        "Templated policies of the primary have no effect here, because a server of Consul cannot store "
+        "them. Replace it with proconsul"
+    )
+    return [replace(row, templated_policies=UNSET) for row in rows]
 
 
 def _identities(row: t.ACLRole | t.ACLToken | t.ACLTokenListStub) -> list[object]:

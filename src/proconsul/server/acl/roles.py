@@ -19,6 +19,7 @@ from proconsul.server.acl.checks import (
     templated_policies,
 )
 from proconsul.server.acl.filtering import require
+from proconsul.server.acl.read_only import store_if_linked
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.reads import meta, read
 from proconsul.state.acl_queries import leads_to
@@ -84,6 +85,7 @@ class Roles:
 
     async def set(self, request: r.ACLRoleSetRequest, call: Call) -> t.ACLRole:
         require(call.authorizer.acl_write())
+        await store_if_linked(self._system, request.role.policies)
         role = identified(self._rows, ROLES, request.role)
         role = replace(
             role,
@@ -92,8 +94,6 @@ class Roles:
             node_identities=node_identities(role.node_identities, "role"),
             templated_policies=templated_policies(role.templated_policies),
         ).hashed()
-        if role.templated_policies:
-            self._system.refuse_beside_consul("TemplatedPolicies")
         command = r.ACLRoleBatchSetRequest([role])
         await self._system.write(MessageType.ACL_ROLE_SET, command, "role", role.id)
         return self._rows.by_id(ROLES, role.id).value or role

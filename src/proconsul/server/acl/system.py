@@ -138,14 +138,6 @@ class AclSystem:
         finally:
             self.resolver.forget(noun, row_id)
 
-    def refuse_beside_consul(self, feature: str) -> None:
-        """Raises `RequestError` if a server of Consul 1.8, which lacks the feature, is in Raft."""
-        if self.context.has_consul_servers():
-            raise RequestError(
-                f"{self.context.datacenter} has a server of Consul, which does not know {feature}: "
-                "replace it with proconsul, or use a role or an identity"
-            )
-
     async def check_rules(self, owner: str, rules: str, syntax: Syntax) -> None:
         """Raises `RequestError` for invalid rules. Logs unknown keys with the name of their `owner`."""
         try:

@@ -29,6 +29,7 @@ from proconsul.server.acl.checks import (
     token_id,
 )
 from proconsul.server.acl.filtering import require
+from proconsul.server.acl.read_only import store_if_linked
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.reads import RequestError, read
 from proconsul.state.errors import StateError
@@ -78,7 +79,8 @@ class Tokens:
 
         def shown(token: t.ACLToken) -> t.ACLTokenListStub | None:
             is_expired = token.is_expired(self._context.unix_ns())
-            return None if is_expired else t.stub_of(token, t.ACLTokenListStub)
+            visible = None if is_expired else _visible(token, call)
+            return t.stub_of(visible, t.ACLTokenListStub) if visible else None
 
         rows = partial(
             self._rows.tokens,
@@ -125,6 +127,7 @@ class Tokens:
 
     async def set(self, request: r.ACLTokenSetRequest, call: Call) -> t.ACLToken:
         require(call.authorizer.acl_write())
+        await store_if_linked(self._system, request.acl_token.policies)
         return await self._set(request.acl_token, create=request.create)
 
     async def clone(self, request: r.ACLTokenSetRequest, call: Call) -> t.ACLToken:
@@ -281,8 +284,6 @@ class Tokens:
             node_identities=node_identities(token.node_identities, "token"),
             templated_policies=templated_policies(token.templated_policies, local=token.local),
         )
-        if token.templated_policies:
-            self._system.refuse_beside_consul("TemplatedPolicies")
         if token.rules:
             raise RequestError("Rules cannot be specified for this token")
         if token.type:

@@ -155,6 +155,7 @@ async def test_the_locality_of_tokens_follows_the_primary(tmp_path: Path) -> Non
         ):
             await login(world, "dc1")
         await set_method(world, "dc2", token_locality="global")
+        world.servers["dc1"].context.has_consul_servers = lambda: True  # replication must go on
         new = await login(world, "dc2")
         await until(lambda: "dc1" in holders(world, new))
         await world.rpc("dc1", methods.ACL_AUTH_METHOD_DELETE, auth_method_name="m")
@@ -183,3 +184,35 @@ async def test_an_issuer_that_hangs_delays_only_its_own_logins(
         slow.responsive.set()
         for outcome in await asyncio.gather(*waiting, return_exceptions=True):
             assert "was changed during the login" in str(outcome)
+
+
+@on_a_loop
+async def test_the_read_only_policy_is_stored_on_first_use_even_in_a_secondary(
+    tmp_path: Path,
+) -> None:
+    name = "builtin/global-read-only"
+    async with federation(tmp_path) as world:
+        policy = (await world.rpc("dc2", methods.ACL_POLICY_READ, policy_name=name)).policy
+        assert len((await world.rpc("dc1", methods.ACL_POLICY_LIST)).policies) == 1
+        shown = await world.rpc("dc1", methods.ACL_POLICY_LIST, include_unstored=True)
+        assert [row.name for row in shown.policies] == ["global-management", name]
+        token = t.ACLToken(local=True, policies=[t.ACLLink(name=name)])
+        token = await world.rpc("dc2", methods.ACL_TOKEN_SET, acl_token=token)
+        assert len((await world.rpc("dc1", methods.ACL_POLICY_LIST)).policies) == 2
+        for resource in ("acl", "key", "intention", "mesh", "peering", "operator"):
+            assert await allows(world, "dc2", token, resource, "a", "read")
+            assert not await allows(world, "dc2", token, resource, "a", "write")
+        listed = await world.rpc("dc2", methods.ACL_TOKEN_LIST, token=token.secret_id)
+        assert {row.secret_id for row in listed.tokens} == {t.REDACTED}
+        listed = await world.rpc("dc2", methods.ACL_TOKEN_LIST, policy=policy.id)
+        assert [row.secret_id for row in listed.tokens] == [token.secret_id]
+        for method, fields in (
+            (methods.ACL_POLICY_DELETE, {"policy_id": policy.id}),
+            (
+                methods.ACL_POLICY_SET,
+                {"policy": t.ACLPolicy(policy.id, name, rules='acl = "write"')},
+            ),
+            (methods.ACL_POLICY_SET, {"policy": t.ACLPolicy(name="Builtin/mine")}),
+        ):
+            with pytest.raises(ProconsulError, match=r"not permitted|cannot be prefixed"):
+                await world.rpc("dc1", method, **fields)

@@ -10,6 +10,7 @@ import { icon, status } from "./parts/icons.js";
 import { agentFeed } from "./parts/reads.js";
 import { account, askForTokenOnce } from "./parts/sign-in.js";
 import { answered, statePage } from "./parts/states.js";
+import { authMethods } from "./screens/auth-methods.js";
 import { certificates } from "./screens/certificates.js";
 import { configEntries } from "./screens/config-entries.js";
 import { federation } from "./screens/federation.js";
@@ -53,6 +54,7 @@ const MENU = {
     { name: "tokens", label: "Tokens", symbol: "token", view: tokens },
     { name: "policies", label: "Policies", symbol: "file", view: policies },
     { name: "roles", label: "Roles", symbol: "person", view: roles },
+    { name: "auth-methods", label: "Auth methods", symbol: "lock", view: authMethods },
   ],
 };
 

@@ -84,16 +84,44 @@ export interface AclLink {
   Name: string;
 }
 
+export interface TemplatedPolicy {
+  TemplateName: string;
+  TemplateVariables?: { Name: string };
+}
+
+export interface AuthMethod {
+  Name: string;
+  Type: string;
+  Description?: string;
+  MaxTokenTTL?: string;
+  TokenLocality?: string;
+  Config?: Record<string, unknown>;
+  ModifyIndex: number;
+}
+
+export interface BindingRule {
+  ID: string;
+  AuthMethod: string;
+  Description: string;
+  Selector: string;
+  BindType: string;
+  BindName: string;
+  BindVars?: { Name: string };
+  ModifyIndex: number;
+}
+
 export interface Grants {
   Policies?: AclLink[];
   Roles?: AclLink[];
   ServiceIdentities?: { ServiceName: string }[];
   NodeIdentities?: { NodeName: string }[];
+  TemplatedPolicies?: TemplatedPolicy[];
 }
 
 export interface Token extends Grants {
   AccessorID: string;
   SecretID?: string;
+  AuthMethod?: string;
   Description: string;
   Local: boolean;
   CreateTime: string;

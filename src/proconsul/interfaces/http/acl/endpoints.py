@@ -75,6 +75,18 @@ def found_or_403(api: HttpApi, req: ApiRequest, row: Any, out: Any) -> Response:
     return api.json(req, json_view(row), api.meta(out))
 
 
+def require_templates_kept(
+    sent: t.ACLToken | t.ACLRole, stored: t.ACLToken | t.ACLRole, name: str
+) -> None:
+    """Raises `HttpError` if a server of Consul 1.8 has silently dropped the field."""
+    if sent.templated_policies and not stored.templated_policies:
+        raise HttpError(
+            500,
+            f"{name} was written without its TemplatedPolicies, which a server of Consul does not know: "
+            "give it policies or identities instead, or delete it",
+        )
+
+
 def acl_write_options(api: HttpApi, req: ApiRequest) -> dict[str, str]:
     """Returns the options of a write. Our own datacenter forwards it to the primary one if needed."""
     return {"datacenter": api.config.datacenter, "token": api.token(req)}
@@ -110,7 +122,7 @@ async def replication(api: HttpApi, req: ApiRequest) -> Response:
 
 async def policies(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/acl/policies"""
-    request = r.ACLPolicyListRequest(**query_options(req, api.config))
+    request = r.ACLPolicyListRequest(include_unstored=True, **query_options(req, api.config))
     out = await call_acl(api, methods.ACL_POLICY_LIST, request)
     rows = Rows(out.policies or (), json_view)
     return api.json(req, rows, api.meta(out))
@@ -151,7 +163,9 @@ async def policy_by_name(api: HttpApi, req: ApiRequest) -> Response:
 async def _read_policy(api: HttpApi, req: ApiRequest, **selector: Any) -> Response:
     request = r.ACLPolicyGetRequest(**selector, **query_options(req, api.config))
     out = await call_acl(api, methods.ACL_POLICY_READ, request)
-    return found_or_403(api, req, out.policy, out)
+    if out.policy is None:
+        raise HttpError(404, f"Requested policy does not exist: {ACL_NOT_FOUND}", api.meta(out))
+    return api.json(req, json_view(out.policy), api.meta(out))
 
 
 async def _set_policy(api: HttpApi, req: ApiRequest, row: t.ACLPolicy) -> Response:
@@ -210,6 +224,7 @@ async def _set_role(api: HttpApi, req: ApiRequest, role_id: str) -> Response:
         raise refused("Role ID in URL and payload do not match")
     request = r.ACLRoleSetRequest(role=replace(row, id=role_id), **acl_write_options(api, req))
     stored = await api.agent.rpc(methods.ACL_ROLE_SET, request)
+    require_templates_kept(row, stored, f"role {stored.id}")
     return api.json(req, json_view(stored))
 
 

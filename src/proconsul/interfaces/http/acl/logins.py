@@ -26,7 +26,8 @@ async def login(api: HttpApi, req: ApiRequest) -> Response:
     with decode_errors("Bad request: Failed to decode request body"):
         auth = await api.decode(partial(decode_json, type_=r.ACLLoginParams), req.request.body)
     request = r.ACLLoginRequest(datacenter=api.datacenter(req), auth=auth)
-    return api.json(req, json_view(await api.agent.rpc(methods.ACL_LOGIN, request)))
+    stored = await api.agent.rpc(methods.ACL_LOGIN, request)
+    return api.json(req, json_view(stored))
 
 
 async def logout(api: HttpApi, req: ApiRequest) -> Response:
@@ -98,7 +99,8 @@ async def set_rule(api: HttpApi, req: ApiRequest) -> Response:
     request = r.ACLBindingRuleSetRequest(
         binding_rule=replace(row, id=req.rest), **_options(api, req)
     )
-    return api.json(req, json_view(await api.agent.rpc(methods.ACL_BINDING_RULE_SET, request)))
+    stored = await api.agent.rpc(methods.ACL_BINDING_RULE_SET, request)
+    return api.json(req, json_view(stored))
 
 
 async def set_auth_method(api: HttpApi, req: ApiRequest) -> Response:
@@ -108,7 +110,8 @@ async def set_auth_method(api: HttpApi, req: ApiRequest) -> Response:
         raise refused("AuthMethod Name in URL and payload do not match")
     row = replace(row, name=row.name or req.rest)
     request = r.ACLAuthMethodSetRequest(auth_method=row, **_options(api, req))
-    return api.json(req, json_view(await api.agent.rpc(methods.ACL_AUTH_METHOD_SET, request)))
+    stored = await api.agent.rpc(methods.ACL_AUTH_METHOD_SET, request)
+    return api.json(req, json_view(stored))
 
 
 def _options(api: HttpApi, req: ApiRequest) -> dict[str, str]:

@@ -27,6 +27,7 @@ from proconsul.interfaces.http.acl.endpoints import (
     decoded,
     found_or_403,
     refused,
+    require_templates_kept,
 )
 from proconsul.interfaces.http.acl.permissions import linked_rows
 from proconsul.interfaces.http.api import HttpApi
@@ -125,6 +126,7 @@ async def _read_expanded(api: HttpApi, req: ApiRequest, accessor: str) -> Respon
 async def _set_token(api: HttpApi, req: ApiRequest, row: t.ACLToken, *, create: bool) -> Response:
     request = r.ACLTokenSetRequest(acl_token=row, create=create, **acl_write_options(api, req))
     stored = await api.agent.rpc(methods.ACL_TOKEN_SET, request)
+    require_templates_kept(row, stored, f"token {stored.accessor_id}")
     return api.json(req, json_view(stored))
 
 

@@ -3,7 +3,7 @@
 import { ApiError, request, storedToken, storeToken } from "../lib/api.js";
 import { html } from "../lib/html.js";
 import { poll } from "../lib/live.js";
-import { button } from "./controls.js";
+import { button, textField } from "./controls.js";
 import { openDialog } from "./dialog.js";
 import { icon } from "./icons.js";
 
@@ -11,6 +11,8 @@ import { icon } from "./icons.js";
 /** @import {Token} from "../../types/consul.js" */
 
 const MANAGEMENT_POLICY = "00000000-0000-0000-0000-000000000001";
+/** Set if this tab got its token by a login. Only then does signing out delete the token. */
+const LOGIN_ITEM = "proconsul.login";
 
 /** @returns {Feed<Token>} */
 function ownToken() {
@@ -39,9 +41,33 @@ export function askForToken() {
       <p>The console can do what your token may do. The token is kept until you close this tab.</p>
       <label class="field">Secret ID
         <input name="token" type="password" required pattern="[ -~]+" autocomplete="off" />
-      </label>`,
+      </label>
+      <p>${button("Use an auth method", askForJwt)}</p>`,
     submit: ({ token }) => signIn(token.trim()),
   });
+}
+
+function askForJwt() {
+  openDialog({
+    title: "Sign in with an auth method",
+    verb: "Sign in",
+    content: () => html`
+      ${textField("Auth method", "AuthMethod", "", { required: true })}
+      <label class="field">JWT<input name="BearerToken" type="password" required autocomplete="off" /></label>`,
+    async submit(fields) {
+      const { text } = await request("POST", "acl/login", {}, { body: JSON.stringify(fields), token: "" });
+      switchTo(JSON.parse(text).SecretID, true);
+      return "Signed in.";
+    },
+  });
+}
+
+async function signOut() {
+  // The tab must forget the token even if no server answers.
+  if (sessionStorage.getItem(LOGIN_ITEM)) {
+    await request("POST", "acl/logout", {}, { signal: AbortSignal.timeout(10_000) }).catch(() => {});
+  }
+  switchTo("");
 }
 
 /** @param {string} token */
@@ -62,7 +88,9 @@ async function signIn(token) {
  * Loads the page anew, to discard everything that the previous token has read.
  * @param {string} token
  */
-function switchTo(token) {
+function switchTo(token, isLogin = false) {
+  if (isLogin) sessionStorage.setItem(LOGIN_ITEM, "yes");
+  else sessionStorage.removeItem(LOGIN_ITEM);
   storeToken(token);
   location.reload();
 }
@@ -74,5 +102,5 @@ export function account() {
   const name = error?.isDenied ? "Unknown token" : value?.Description || value?.AccessorID.slice(0, 8);
   return html`
     <span class="wide">${icon("person")}<span class="clipped">${name}</span></span>
-    ${button([icon("token"), "Sign out"], () => switchTo(""))}`;
+    ${button([icon("token"), "Sign out"], signOut)}`;
 }

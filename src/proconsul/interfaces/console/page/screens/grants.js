@@ -5,16 +5,22 @@ import { watch } from "../lib/live.js";
 import { textField } from "../parts/controls.js";
 import { chips } from "../parts/layout.js";
 
-/** @import {AclLink, Grants} from "../../types/consul.js" */
+/** @import {AclLink, Grants, TemplatedPolicy} from "../../types/consul.js" */
 
 /** @param {Grants} grants */
-export function grantNames({ Policies, Roles, ServiceIdentities, NodeIdentities }) {
+export function grantNames({ Policies, Roles, ServiceIdentities, NodeIdentities, TemplatedPolicies }) {
   return [
     ...(Policies ?? []).map(({ Name }) => Name),
     ...(Roles ?? []).map(({ Name }) => `role: ${Name}`),
     ...(ServiceIdentities ?? []).map(({ ServiceName }) => `service: ${ServiceName}`),
     ...(NodeIdentities ?? []).map(({ NodeName }) => `node: ${NodeName}`),
+    ...(TemplatedPolicies ?? []).map(templateText),
   ];
+}
+
+/** @param {TemplatedPolicy} policy */
+function templateText({ TemplateName, TemplateVariables }) {
+  return TemplateVariables?.Name ? `${TemplateName}:${TemplateVariables.Name}` : TemplateName;
 }
 
 /** @param {Grants} grants */
@@ -32,6 +38,9 @@ export function grantFields(grants, kinds) {
   return [
     kinds.map((kind) => checkboxes(kind, grants[kind] ?? [])),
     textField("Service identities", "services", services, { hint: "Names of services, separated by commas" }),
+    textField("Templated policies", "templates", grants.TemplatedPolicies?.map(templateText).join(", "), {
+      hint: "Such as builtin/dns, builtin/node:web-1",
+    }),
   ];
 }
 
@@ -71,7 +80,12 @@ export function chosenGrants(fields, before) {
   const ServiceIdentities = listed(fields.services).map(
     (name) => before.ServiceIdentities?.find(({ ServiceName }) => ServiceName === name) ?? { ServiceName: name },
   );
-  return { Policies: links("Policies"), Roles: links("Roles"), ServiceIdentities };
+  const TemplatedPolicies = listed(fields.templates).flatMap((text) => {
+    const [TemplateName, Name] = text.split(/:(.*)/);
+    const kept = before.TemplatedPolicies?.filter((policy) => templateText(policy) === text);
+    return kept?.length ? kept : { TemplateName, TemplateVariables: Name ? { Name } : undefined };
+  });
+  return { Policies: links("Policies"), Roles: links("Roles"), ServiceIdentities, TemplatedPolicies };
 }
 
 /**

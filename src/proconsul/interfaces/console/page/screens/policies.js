@@ -124,8 +124,8 @@ function editRole(role) {
       grantFields(role, ["Policies"]),
     ],
     async submit(fields) {
-      const { Policies, ServiceIdentities } = chosenGrants(fields, role);
-      const changed = { ...role, Name: fields.Name, Description: fields.Description, Policies, ServiceIdentities };
+      const grants = { ...chosenGrants(fields, role), Roles: undefined };
+      const changed = { ...role, Name: fields.Name, Description: fields.Description, ...grants };
       if (role.ID) await update(path`acl/role/${role.ID}`, role, changed);
       else await send("PUT", "acl/role", {}, changed);
       return `Saved the role ${fields.Name}.`;

@@ -56,7 +56,10 @@ function nameOf(row) {
 
 /** @param {Token[]} all @param {string} dc */
 function tokenList(all, dc) {
-  const rows = searched(all, (row) => `${row.AccessorID} ${row.Description} ${grantNames(row).join(" ")}`);
+  const rows = searched(
+    all,
+    (row) => `${row.AccessorID} ${row.Description} ${row.AuthMethod ?? ""} ${grantNames(row).join(" ")}`,
+  );
   return html`
     <section class="card">
       <header class="filters">
@@ -110,7 +113,7 @@ function properties(row, dc) {
     ["Secret", secret],
     ["Rights from", chips(grantNames(row), 64)],
     ["Valid in", row.Local ? dc : "All datacenters"],
-    ["Created", date(row.CreateTime)],
+    ["Created", [date(row.CreateTime), row.AuthMethod ? ` by a login with ${row.AuthMethod}` : ""]],
     ["Expires", row.ExpirationTime ? date(row.ExpirationTime) : "Never"],
   ]);
   return card("Token", content, [button("Edit", () => edit(row, dc)), button("Delete", () => remove(row, dc))]);

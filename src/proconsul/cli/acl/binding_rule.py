@@ -1,0 +1,116 @@
+"""`acl binding-rule create`, `read`, `update`, `delete` and `list`."""
+
+from __future__ import annotations
+
+import json
+
+from proconsul.cli.acl import support as s
+from proconsul.cli.acl import usage
+from proconsul.cli.command import (
+    NAMESPACED_FLAGS,
+    Command,
+    connect,
+    pairs,
+)
+from proconsul.cli.errors import CommandError, error_prefix
+from proconsul.config.goflags import Parsed, string_flag, strings_flag
+from proconsul.util.goquote import go_quote
+
+_PATH = "/v1/acl/binding-rule"
+_SETTINGS = {
+    "description": "Description",
+    "selector": "Selector",
+    "bind-type": "BindType",
+    "bind-name": "BindName",
+}
+
+
+def _rule_lines(row: s.AclRow, indent: str, *, meta: bool) -> str:
+    text = "".join(
+        f"{indent}{field}:".ljust(14 + len(indent)) + f"{row[field]}\n"
+        for field in ("AuthMethod", "Description", "BindType", "BindName", "Selector")
+    )
+    if row.get("BindVars"):
+        text += f"{indent}BindVars:     name={s.template_name(row['BindVars'])}\n"
+    return text + (s.meta_lines(row, 14, indent, digest=False) if meta else "")
+
+
+def _list(parsed: Parsed) -> int:
+    client = connect(parsed)
+    query = {"authmethod": parsed["method"]} if parsed["method"] else None
+    what = "Failed to retrieve the binding rule list"
+    rows = s.attempt(what, lambda: client.get("/v1/acl/binding-rules", query)) or []
+    shown = "".join(
+        f"{row['ID']}:\n" + _rule_lines(row, "   ", meta=parsed["meta"]) for row in rows
+    )
+    return s.show(parsed, rows, shown)
+
+
+def _show(parsed: Parsed, row: s.AclRow) -> int:
+    pretty = f"ID:           {row['ID']}\n" + _rule_lines(row, "", meta=parsed["meta"])
+    return s.show(parsed, row, pretty)
+
+
+def _id(parsed: Parsed) -> str:
+    if not parsed["id"]:
+        raise CommandError("Must specify the -id parameter.")
+    with error_prefix("Error determining binding rule ID"):
+        return s.rule_id(connect(parsed), parsed["id"])
+
+
+def _stored(parsed: Parsed) -> s.AclRow:
+    rule_id = _id(parsed)
+    with error_prefix(f"Error reading binding rule {go_quote(rule_id)}"):
+        row: s.AclRow | None = connect(parsed).get_or_none(f"{_PATH}/{rule_id}")
+    if row is None:
+        raise CommandError(f"Binding rule not found with ID {go_quote(rule_id)}")
+    return row
+
+
+def _write(parsed: Parsed, path: str, base: s.AclRow, failure: str) -> int:
+    rule: s.AclRow = {"BindType": "service"} | base | s.given_fields(parsed, _SETTINGS)
+    if parsed["bind-vars"]:
+        rule["BindVars"] = pairs(parsed["bind-vars"], "bind-vars")
+    elif rule["BindType"] != "templated-policy":
+        rule.pop("BindVars", None)
+    return _show(
+        parsed, json.loads(s.attempt(failure, lambda: connect(parsed).put_json(path, rule)))
+    )
+
+
+def _create(parsed: Parsed) -> int:
+    s.require_flags(parsed, "method", "bind-name")
+    return _write(
+        parsed, _PATH, {"AuthMethod": parsed["method"]}, "Failed to create new binding rule"
+    )
+
+
+def _update(parsed: Parsed) -> int:
+    old = _stored(parsed)
+    failure = f"Error updating binding rule {go_quote(old['ID'])}"
+    return _write(parsed, f"{_PATH}/{old['ID']}", {} if parsed["no-merge"] else old, failure)
+
+
+def _delete(parsed: Parsed) -> int:
+    return s.delete(connect(parsed), "binding rule", _id(parsed))
+
+
+_ID = s.id_flag("binding rule", "ID")
+_METHOD = string_flag("method", "The name of the auth method")
+_SHOWN = (s.meta_flag("binding rule"), s.FORMAT_FLAG, *NAMESPACED_FLAGS)
+_CONTENT = (
+    string_flag("description", "A description of the binding rule"),
+    string_flag("selector", "An expression that an identity must match. Without it, all match"),
+    string_flag(
+        "bind-type", "What is granted {service|node|role|policy|templated-policy}", "service"
+    ),
+    string_flag("bind-name", "The name of what is granted. It may contain ${variables}"),
+    strings_flag("bind-vars", "A variable of the templated policy, as name=VALUE"),
+    *_SHOWN,
+)
+
+CREATE = Command(usage.RULE_CREATE, _create, (_METHOD, *_CONTENT))
+READ = Command(usage.RULE, lambda parsed: _show(parsed, _stored(parsed)), (_ID, *_SHOWN))
+UPDATE = Command(usage.RULE_UPDATE, _update, (_ID, s.no_merge_flag("binding rule"), *_CONTENT))
+DELETE = Command(usage.RULE_DELETE, _delete, (_ID, *NAMESPACED_FLAGS))
+LIST = Command(usage.RULES, _list, (_METHOD, *_SHOWN))

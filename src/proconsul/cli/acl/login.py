@@ -1,0 +1,95 @@
+"""`login` and `logout`."""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from pathlib import Path
+
+from proconsul.cli.acl import support as s
+from proconsul.cli.client import Client
+from proconsul.cli.command import (
+    API_FLAGS,
+    NAMESPACED_FLAGS,
+    Command,
+    connect,
+    load_file,
+    pairs,
+)
+from proconsul.cli.errors import CommandError, UsageError, error_prefix, file_errors
+from proconsul.config.goflags import Parsed, bool_flag, string_flag, strings_flag
+
+
+def _login(parsed: Parsed) -> int:
+    from proconsul.cluster.tls_files import write
+
+    _refuse_arguments(parsed)
+    if parsed["aws-auto-bearer-token"] or parsed["type"] not in ("", "jwt", "kubernetes"):
+        raise CommandError(
+            "Auth methods such as aws-iam and oidc are not supported: use jwt or kubernetes"
+        )
+    s.require_flags(parsed, "method", "token-sink-file", "bearer-token-file")
+    if not (bearer := load_file(parsed["bearer-token-file"]).strip()):
+        raise CommandError(f"No bearer token found in {parsed['bearer-token-file']}")
+    sink = Path(parsed["token-sink-file"])
+    if sink.exists() and not sink.is_file():
+        raise CommandError(f"-token-sink-file is replaced, so it must be a regular file: {sink}")
+    body = {
+        "AuthMethod": parsed["method"],
+        "BearerToken": bearer,
+        "Meta": pairs(parsed["meta"], "meta"),
+    }
+    client = connect(parsed)
+    with error_prefix("Error logging in"):
+        secret = json.loads(client.post("/v1/acl/login", json.dumps(body).encode()))["SecretID"]
+    try:
+        with file_errors("Error writing token to file sink", sink):
+            write(sink, secret)
+    except CommandError:
+        with suppress(CommandError):  # nobody else could ever log this token out
+            Client(client.settings._replace(token=secret)).post("/v1/acl/logout")
+        raise
+    return 0
+
+
+def _logout(parsed: Parsed) -> int:
+    _refuse_arguments(parsed)
+    with error_prefix("Error destroying token"):
+        connect(parsed).post("/v1/acl/logout")
+    return 0
+
+
+def _refuse_arguments(parsed: Parsed) -> None:
+    if parsed.args:
+        raise UsageError("Should have no non-flag arguments.")
+
+
+LOGIN = Command(
+    """
+Usage: proconsul login [options]
+
+  Exchanges a JWT for an ACL token, and writes its SecretID to a file that only
+  you can read. Other commands take that file as -token-file.
+
+      $ proconsul login -method ci -bearer-token-file job.jwt -token-sink-file job.token""",
+    _login,
+    (
+        string_flag("method", "The name of the auth method"),
+        string_flag("type", "The type of the auth method, which need not be given"),
+        string_flag("bearer-token-file", "The file with the JWT, or - for standard input"),
+        string_flag("token-sink-file", "The file that gets the SecretID"),
+        strings_flag("meta", "A note in the token's description, as key=value. May be repeated"),
+        bool_flag("aws-auto-bearer-token", "Not supported"),
+        *NAMESPACED_FLAGS,
+    ),
+)
+LOGOUT = Command(
+    """
+Usage: proconsul logout [options]
+
+  Deletes the token that the command uses, which must come from a login.
+
+      $ proconsul logout -token-file job.token""",
+    _logout,
+    API_FLAGS,
+)

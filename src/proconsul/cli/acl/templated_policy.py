@@ -1,0 +1,140 @@
+"""`acl templated-policy list`, `read` and `preview`, and the flags that give such policies."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from proconsul.cli.acl import support as s
+from proconsul.cli.acl import usage
+from proconsul.cli.command import (
+    NAMESPACED_FLAGS,
+    Command,
+    connect,
+    load_file,
+)
+from proconsul.cli.errors import CommandError, UsageError, error_prefix
+from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, strings_flag
+from proconsul.util.goquote import go_quote
+
+_PATH = "/v1/acl/templated-policy"
+VAR_FLAG = strings_flag("var", "A variable of the templated policy, as name:VALUE")
+
+
+def flags(prefix: str = "", purpose: str = "to use") -> tuple[Flag, Flag]:
+    """Returns the flags that give templated policies by name and by file."""
+    return (
+        string_flag(f"{prefix}templated-policy", f"The name of a templated policy {purpose}"),
+        string_flag(f"{prefix}templated-policy-file", f"A file with templated policies {purpose}"),
+    )
+
+
+UPDATE_FLAGS = (
+    *flags("append-", "to add"),
+    *flags("replace-", "to use instead of the present ones"),
+    VAR_FLAG,
+)
+
+
+def given(parsed: Parsed, prefix: str = "") -> list[s.AclRow]:
+    """Returns the templated policies that the `flags` with this prefix give. Raises CommandError."""
+    flag = f"{prefix}templated-policy"
+    return _policies(parsed[flag], parsed["var"], parsed[f"{flag}-file"])
+
+
+def updated(parsed: Parsed, old: s.AclRow) -> list[s.AclRow]:
+    """Returns the templated policies of a token or role after `UPDATE_FLAGS`. Raises CommandError."""
+    if not any(name.startswith("replace-templated") for name in parsed.given):
+        return [*old.get("TemplatedPolicies", ()), *given(parsed, "append-")]
+    if any(name.startswith("append-templated") for name in parsed.given):
+        raise CommandError("Cannot combine -append-templated-policy with -replace-templated-policy")
+    return given(parsed, "replace-")
+
+
+def attach(row: s.AclRow, policies: list[s.AclRow]) -> None:
+    """Sets the field, or removes it if it is empty, because agents of Consul 1.8 refuse it."""
+    row.pop("TemplatedPolicies", None)
+    if policies:
+        row["TemplatedPolicies"] = policies
+
+
+def _policies(name: str, variables: list[str], path: str) -> list[s.AclRow]:
+    if variables and not name:
+        raise CommandError("-var needs the name of a templated policy")
+    if not all(":" in text for text in variables):
+        raise CommandError("Malformed -var argument: write name:VALUE")
+    found = [(name, dict(text.split(":", 1) for text in variables))] if name else []
+    return [
+        {"TemplateName": template, "TemplateVariables": values or None}
+        for template, values in found + (_read_file(path) if path else [])
+    ]
+
+
+def _read_file(path: str) -> list[tuple[str, Any]]:
+    """Reads blocks such as `TemplatedPolicy "builtin/service" { Name = "web" }`, as HCL or JSON."""
+    from proconsul.config.errors import SettingError
+    from proconsul.config.sources import parse_object
+
+    malformed = CommandError(
+        f'{path} must have only blocks like TemplatedPolicy "builtin/dns" {{}}'
+    )
+
+    def blocks(value: Any) -> list[dict[str, Any]]:
+        items = value if isinstance(value, list) else [value]
+        if not all(isinstance(item, dict) for item in items):
+            raise malformed
+        return items or [{}]
+
+    text = load_file(path)
+    with error_prefix("Failed to read the templated policies", SettingError):
+        root = parse_object(text, "json" if text.lstrip().startswith("{") else "hcl", path)
+    if [key.lower().replace("_", "") for key in root] != ["templatedpolicy"]:
+        raise malformed
+    return [
+        (name, variables)
+        for block in blocks(*root.values())
+        for name, uses in block.items()
+        for variables in blocks(uses)
+    ]
+
+
+def _list(parsed: Parsed) -> int:
+    with error_prefix("Failed to retrieve the templated policies list"):
+        rows = connect(parsed).get("/v1/acl/templated-policies")
+    return s.show(parsed, rows, "\n".join(sorted(rows)))
+
+
+def _read(parsed: Parsed) -> int:
+    s.require_flags(parsed, "name")
+    with error_prefix(f"Error reading templated policy {go_quote(parsed['name'])}"):
+        row = connect(parsed).get(f"{_PATH}/name/{parsed['name']}")
+    text = (
+        f"Name:            {row['TemplateName']}\nDescription:     {row.get('Description', '')}\n"
+    )
+    text += f"Input variables: {'name' if row['Schema'] else 'None'}\n"
+    if parsed["meta"]:
+        text += f"Schema:\n{row['Schema']}\nRaw Template:\n{row['Template'].strip()}\n"
+    return s.show(parsed, row, text)
+
+
+def _preview(parsed: Parsed) -> int:
+    found = _policies(parsed["name"], parsed["var"], parsed["file"])
+    if len(found) != 1:
+        raise UsageError("Give exactly one templated policy, with -name or -file")
+    body = json.dumps(found[0]["TemplateVariables"] or {}).encode()
+    with error_prefix("Failed to generate the templated policy preview"):
+        row = json.loads(connect(parsed).post(f"{_PATH}/preview/{found[0]['TemplateName']}", body))
+    return s.show(parsed, row, f"{s.named_lines(row, '')}Rules:\n{row['Rules'].strip()}")
+
+
+_NAME = string_flag("name", "The name of the templated policy")
+_SHOWN = (s.FORMAT_FLAG, *NAMESPACED_FLAGS)
+LIST = Command(usage.TEMPLATE_LIST, _list, _SHOWN)
+READ = Command(
+    usage.TEMPLATE_READ, _read, (_NAME, bool_flag("meta", "Show the schema and the rules"), *_SHOWN)
+)
+PREVIEW = Command(
+    usage.TEMPLATE_PREVIEW,
+    _preview,
+    (_NAME, VAR_FLAG, string_flag("file", "A file with one templated policy"), *_SHOWN),
+)

@@ -1,0 +1,163 @@
+/** The auth methods of one datacenter, and their binding rules. */
+
+import { path, send, update } from "../lib/api.js";
+import { html } from "../lib/html.js";
+import { watch } from "../lib/live.js";
+import { choose, link, linkWith, parameter } from "../lib/route.js";
+import { button, chosenDatacenter, codeField, datacenterPicker, selectField, textField } from "../parts/controls.js";
+import { confirmDeletion, openDialog } from "../parts/dialog.js";
+import { anchor, card, facts, heading, note } from "../parts/layout.js";
+import { ACL_READ, ACL_WRITE } from "../parts/reads.js";
+import { answered, statePage } from "../parts/states.js";
+import { table } from "../parts/table.js";
+
+/** @import {AuthMethod, BindingRule} from "../../types/consul.js" */
+/** @import {Feed} from "../lib/live.js" */
+
+const EXAMPLE = { JWKSURL: "https://issuer.example/keys", BoundAudiences: ["consul"], ClaimMappings: { sub: "name" } };
+const BIND_TYPES = ["service", "node", "role", "policy", "templated-policy"];
+const HIDDEN = "<hidden>";
+
+export function authMethods() {
+  const dc = chosenDatacenter();
+  /** @type {Feed<AuthMethod[]>} */
+  const feed = watch("acl/auth-methods", { dc });
+  const tools = !feed.error?.isWithoutAcls && [
+    datacenterPicker(),
+    feed.value && button("New auth method", () => editMethod({ Config: EXAMPLE }, dc), "primary"),
+  ];
+  return [
+    heading("Auth methods", "Programs log in with these, and get a token.", tools),
+    answered(feed, ACL_READ, (all) => methodList(all, dc)),
+  ];
+}
+
+/** @param {AuthMethod[]} all @param {string} dc */
+function methodList(all, dc) {
+  if (!all.length) return statePage("lock", "No auth methods", "With one, programs exchange their JWTs for tokens.");
+  const chosen = all.find(({ Name }) => Name === parameter("name")) ?? all[0];
+  const entry = (/** @type {AuthMethod} */ method) => html`
+    <a class="entry" href=${linkWith({ name: method.Name })} aria-current=${method === chosen}>${method.Name}</a>`;
+  /** @type {Feed<AuthMethod | null>} */
+  const feed = watch(path`acl/auth-method/${chosen.Name}`, { dc });
+  return html`
+    <div class="with-index">
+      <section class="card">${table("Auth methods", all, [{ name: "Name", cell: entry }])}</section>
+      <div class="stack">${answered(feed, ACL_READ, (method) => method && methodCards(method, dc))}</div>
+    </div>`;
+}
+
+/** @param {AuthMethod} method @param {string} dc */
+function methodCards(method, dc) {
+  const { Name } = method;
+  const properties = facts([
+    ["Type", method.Type],
+    ["Description", method.Description],
+    ["Tokens are valid in", method.TokenLocality === "global" ? "All datacenters" : dc],
+    ["Tokens expire", method.MaxTokenTTL ? `After ${method.MaxTokenTTL}` : "Never"],
+    ["Issued", anchor(link("tokens", { dc, q: Name }), "Tokens")],
+  ]);
+  const remove = () =>
+    confirmDeletion(`the auth method ${Name}`, "Its binding rules and all its tokens are deleted too.", ACL_WRITE, () =>
+      send("DELETE", path`acl/auth-method/${Name}`, { dc }),
+    );
+  /** @type {Feed<BindingRule[]>} */
+  const rules = watch("acl/binding-rules", { dc, authmethod: Name });
+  return [
+    card(Name, properties, [button("Edit", () => editMethod(method, dc)), button("Delete", remove)]),
+    card(
+      "Binding rules",
+      answered(rules, ACL_READ, (all) => ruleList(all, dc)),
+      button("New rule", () => editRule({ AuthMethod: Name }, dc)),
+    ),
+    card("Configuration", html`<pre class="padded">${configText(method)}</pre>`),
+  ];
+}
+
+/**
+ * Returns the configuration as JSON, without its secret.
+ * @param {Partial<AuthMethod>} method
+ */
+function configText(method) {
+  return JSON.stringify(method.Config, (key, value) => (/^service_?account_?jwt$/i.test(key) ? HIDDEN : value), 2);
+}
+
+/**
+ * @param {Partial<AuthMethod>} method One without a name is created.
+ * @param {string} dc
+ */
+function editMethod(method, dc) {
+  openDialog({
+    title: method.Name ? "Edit the auth method" : "New auth method",
+    rights: ACL_WRITE,
+    content: () => [
+      !method.Name && textField("Name", "Name", "", { required: true }),
+      !method.Name && selectField("Type", "Type", ["jwt", "kubernetes"]),
+      textField("Description", "Description", method.Description),
+      selectField(
+        "Tokens are valid in",
+        "TokenLocality",
+        [
+          ["local", dc],
+          ["global", "All datacenters"],
+        ],
+        method.TokenLocality,
+      ),
+      textField("Tokens expire after", "MaxTokenTTL", method.MaxTokenTTL, { hint: "Never, or a duration such as 8h" }),
+      codeField("Configuration", "Config", configText(method), 8),
+    ],
+    async submit(fields) {
+      const Config = JSON.parse(fields.Config, (key, value) => (value === HIDDEN ? method.Config?.[key] : value));
+      const changed = { ...method, ...fields, Config, MaxTokenTTL: fields.MaxTokenTTL || undefined };
+      const name = method.Name ?? fields.Name;
+      const endpoint = path`acl/auth-method/${name}`;
+      if (method.Name) await update(endpoint, method, changed, { dc });
+      else if (await send("GET", endpoint, { dc })) throw new Error(`${name} exists already. Choose another name.`);
+      else await send("PUT", endpoint, { dc }, changed);
+      choose({ name });
+      return `Saved the auth method ${name}.`;
+    },
+  });
+}
+
+/** @param {BindingRule[]} all @param {string} dc */
+function ruleList(all, dc) {
+  if (!all.length) return note("Without a binding rule, nobody can log in.");
+  const remove = (/** @type {BindingRule} */ { ID }) =>
+    confirmDeletion("the binding rule", "Tokens of earlier logins keep their permissions.", ACL_WRITE, () =>
+      send("DELETE", path`acl/binding-rule/${ID}`, { dc }),
+    );
+  return table("Binding rules", all, [
+    { name: "Grants", cell: (rule) => `${rule.BindType}: ${rule.BindName} ${rule.BindVars?.Name ?? ""}` },
+    { name: "To", cell: (rule) => (rule.Selector ? html`<span class="mono">${rule.Selector}</span>` : "Every login") },
+    {
+      name: "Actions",
+      kind: "actions",
+      cell: (rule) => [button("Edit", () => editRule(rule, dc)), button("Delete", () => remove(rule))],
+    },
+  ]);
+}
+
+/**
+ * @param {Partial<BindingRule>} rule One without an ID is created.
+ * @param {string} dc
+ */
+function editRule(rule, dc) {
+  openDialog({
+    title: rule.ID ? "Edit the binding rule" : "New binding rule",
+    rights: ACL_WRITE,
+    content: () => [
+      textField("Description", "Description", rule.Description),
+      textField("Selector", "Selector", rule.Selector, { hint: "Every login" }),
+      selectField("Grants a", "BindType", BIND_TYPES, rule.BindType),
+      textField("With the name", "BindName", rule.BindName, { required: true, hint: "${value.name}" }),
+      textField("Template variable", "variable", rule.BindVars?.Name, { hint: "Only for a templated policy" }),
+    ],
+    async submit({ variable, ...fields }) {
+      const changed = { ...rule, ...fields, BindVars: variable ? { Name: variable } : undefined };
+      if (rule.ID) await update(path`acl/binding-rule/${rule.ID}`, rule, changed, { dc });
+      else await send("PUT", "acl/binding-rule", { dc }, changed);
+      return "Saved the binding rule.";
+    },
+  });
+}
