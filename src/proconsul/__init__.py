@@ -11,3 +11,6 @@ CONSUL_VERSION = "1.22.0"
 WIRE_VERSION = "1.8.7"
 """The release of Consul that agents announce in gossip. Its servers enable new kinds of log entries once all
 servers announce a version that can apply them, so this must not follow `CONSUL_VERSION`."""
+
+BUILD_DATE = "1970-01-01T00:00:01Z"
+"""The date that Consul reports for a build without a date."""

@@ -23,6 +23,7 @@ from typing import Any, TypeVar
 import pytest
 
 from proconsul.testing.ports import free_port
+from proconsul.testing.trees import alike_in_1_8
 
 T = TypeVar("T")
 Side = TypeVar("Side")
@@ -276,7 +277,7 @@ def agreed(read: Callable[[Side], T], sides: Sequence[Side]) -> T:
 
     def responses() -> list[T]:
         found = [read(side) for side in sides]
-        assert all(response == found[0] for response in found), found
+        assert all(alike_in_1_8(response, found[0]) for response in found), found
         return found
 
     return until(responses)[0]

@@ -31,7 +31,7 @@ from acl_matrix import (
 from acl_support import as_in_1_8
 from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
 
-from proconsul.testing.trees import differences
+from proconsul.testing.trees import as_of_1_8, differences
 
 pytestmark = needs_consul
 
@@ -192,7 +192,8 @@ def _unlike(servers: tuple[Server, Server], method: str, path: str, body: Any = 
     found = []
     for token in SECRETS:
         ours, theirs = (one.request(method, path, token, body) for one in servers)
-        unlike = differences(list(ours), list(theirs))
+        # With clients, either side may be our program.
+        unlike = differences(list(as_of_1_8(ours, theirs)), list(as_of_1_8(theirs, ours)))
         if unlike and not (_tells_less(ours, theirs) or _tells_less(theirs, ours)):
             found.append(f"{method} {path} {body or ''} as {token!r}: {'; '.join(unlike)}"[:400])
     return found

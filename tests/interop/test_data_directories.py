@@ -10,6 +10,8 @@ from typing import Any
 import pytest
 from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
 
+from proconsul.testing.trees import alike_in_1_8
+
 pytestmark = needs_consul
 SERVICE = {
     "Name": "web", "ID": "w\u00fc/1", "Port": 80, "Tags": ["b"], "Meta": {"k": "v"}, "Address": "10.0.0.1",
@@ -70,7 +72,7 @@ def test_registrations_are_taken_over(tmp_path: Path, first: str) -> None:
         before.stop(signal.SIGKILL)
         after = _start(agents, programs[1], tmp_path, "after")
         assert len(shown[1]) == 7
-        until(lambda: _shown(after) == shown)
+        until(lambda: alike_in_1_8(_shown(after), shown))
         after.put("/v1/agent/service/deregister/w%C3%BC%2F1")
         after.put("/v1/agent/service/deregister/side")
         after.put("/v1/agent/maintenance?enable=false")

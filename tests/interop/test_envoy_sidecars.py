@@ -18,6 +18,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from envoy_support import envoy_binary
 
+from proconsul.cli.main import main
 from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.ports import free_port
 
@@ -89,6 +90,11 @@ class Mesh:
         )
         return port
 
+    def troubleshoot(self, envoy: str, upstream: str) -> int:
+        admin = f"-envoy-admin-endpoint=127.0.0.1:{self._admin_ports[envoy]}"
+        assert main(["troubleshoot", "upstreams", admin]) == 0
+        return main(["troubleshoot", "proxy", admin, f"-upstream-envoy-id={upstream}"])
+
     def intend(self, source: str, destination: str, action: str) -> str:
         intention = {"SourceName": source, "DestinationName": destination, "Action": action}
         return str(self.api("POST", "/v1/connect/intentions", intention)["ID"])
@@ -147,6 +153,21 @@ def test_a_revoked_intention_cuts_the_connections_of_its_source_and_no_others(me
     assert of_web.sock.recv(1) == b""  # although it is idle
     assert status(ports[0]) == 0
     assert status_on(of_api) == 200
+
+
+def test_troubleshoot_follows_routes_and_failovers_to_the_endpoints(mesh: Mesh) -> None:
+    mesh.api(
+        "PUT",
+        "/v1/config",
+        {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}},
+    )
+    failover = {"Kind": "service-resolver", "Name": "db", "Failover": {"*": {"Service": "web"}}}
+    mesh.api("PUT", "/v1/config", failover)
+    mesh.established(mesh.caller("web", "db"))
+    assert mesh.troubleshoot("web", "db") == 0
+    assert mesh.troubleshoot("web", "unknown") == 1
+    mesh.api("DELETE", "/v1/config/service-resolver/db")
+    wait(lambda: mesh.troubleshoot("web", "db") == 1)
 
 
 def test_the_first_permission_that_matches_decides(mesh: Mesh) -> None:

@@ -11,6 +11,8 @@ from typing import Any
 import pytest
 from agent_support import AgentProcess, both_alone, needs_consul, until
 
+from proconsul.testing.trees import as_of_1_8
+
 pytestmark = needs_consul
 
 UUID_CHARS = 36
@@ -205,7 +207,7 @@ def test_same_rows_and_errors(agents: tuple[AgentProcess, AgentProcess], path: s
     for expression in (e for p, e in CASES if p == path):
         one, other = _fetch(ours, path, expression), _fetch(theirs, path, expression)
         kinds.add(other[0])
-        if one != other:
+        if as_of_1_8(one, other) != other:
             wrong.append(f"{expression!r}\n  ours   {one}\n  theirs {other}")
     assert not wrong, "\n".join(wrong)
     assert 200 in kinds

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import difflib
 import http.client
+import json
 import os
 import re
 import shutil
@@ -329,6 +330,10 @@ def assert_alike(consul: Consul, ours_url: str, method: str, target: str, body: 
     if theirs[0] == 400 and not theirs[1].get("Vary"):
         return  # Go's server, not Consul, refused it: the text is its own.
     texts = lines_of(theirs[2]), lines_of(mine[2])
+    if theirs[2].startswith((b"{", b"[")):
+        real, whole = json.loads(theirs[2]), json.loads(mine[2])
+        if (reduced := as_of_1_8(whole, real)) != whole:
+            texts = tuple(lines_of(json.dumps(tree, indent=4).encode()) for tree in (real, reduced))
     if "/agent/health/" in target:  # there Consul walks through a map
         texts = sorted(texts[0]), sorted(texts[1])
     difference = difflib.unified_diff(*texts, lineterm="")

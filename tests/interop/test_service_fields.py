@@ -125,6 +125,8 @@ def test_transactions_and_sidecars_follow_the_tags(agent: AgentProcess, field: F
 @each_field
 def test_a_filter_selects_by_the_field(agent: AgentProcess, field: Field) -> None:
     selector, value = field.encode_name, BODY[field.encode_name]
+    if field.name == "ports":
+        value = value[0]
     while isinstance(value, dict):
         key, value = next(iter(value.items()))
         selector += f".{key}"
@@ -140,6 +142,8 @@ def test_a_filter_selects_by_the_field(agent: AgentProcess, field: Field) -> Non
 @each_field
 def test_a_change_of_the_field_alone_reaches_the_catalog(agent: AgentProcess, field: Field) -> None:
     body = {"Name": f"changed-{field.encode_name}", "Port": 1}
+    if field.name == "ports":
+        body["Port"] = BODY["Port"]
     if field.name in ("kind", "proxy"):
         body |= {"Kind": "connect-proxy", "Proxy": {"DestinationServiceName": "web"}}
     agent.put("/v1/agent/service/register", body)

@@ -35,6 +35,10 @@ class FakeAgent:
         self.answers: dict[str, Any] = {}
         self.local = LocalState("n1", 0)
         self.access = self.guarded = self.membership = self
+        self.registrations = SimpleNamespace(
+            runner=SimpleNamespace(spec=lambda _id: None),
+            exposed=SimpleNamespace(port=lambda _id: 0),
+        )
         self.cancelled = 0
 
     def try_rpc(self, method: Method, request: Any) -> Any | None:

@@ -7,7 +7,7 @@ import platform
 from collections.abc import Mapping
 from typing import Any
 
-from proconsul import CONSUL_VERSION, VERSION
+from proconsul import BUILD_DATE, CONSUL_VERSION, VERSION
 from proconsul.agent.config import AgentSettings
 from proconsul.agent.coordinates import coordinate_view
 from proconsul.gossip.pool import GossipPool
@@ -22,9 +22,11 @@ def self_view(
     info: dict[str, Any] = {
         "Config": {
             "Datacenter": identity.datacenter,
+            "PrimaryDatacenter": identity.primary_datacenter,
             "NodeName": identity.node_name,
             "NodeID": identity.node_id,
             "Revision": "",
+            "BuildDate": BUILD_DATE,
             "Server": settings.is_server,
             "Version": CONSUL_VERSION,
             "ProconsulVersion": VERSION,
@@ -40,6 +42,7 @@ def self_view(
         plain = -1 if settings.grpc_port == tls else settings.grpc_port
         info["xDS"] = {
             "SupportedProxies": {"envoy": ["1.40.0"]},
+            "Port": tls if tls > 0 else plain,
             "Ports": {"Plaintext": plain, "TLS": tls},
         }
     return info

@@ -161,3 +161,13 @@ def load_file(path: str) -> str:
         open(path, encoding="utf-8", errors="surrogateescape") as file,
     ):
         return file.read()
+
+
+FORMAT_FLAG = string_flag("format", "Output format {pretty|json}", "pretty")
+
+
+def wants_json(parsed: Parsed) -> bool:
+    """Returns True if `FORMAT_FLAG` asks for JSON. Raises CommandError."""
+    if parsed["format"] not in {"pretty", "json"}:
+        raise CommandError(f"Unknown format: {parsed['format']}")
+    return bool(parsed["format"] == "json")

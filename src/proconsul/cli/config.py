@@ -106,16 +106,29 @@ def _list(parsed: Parsed) -> int:
     if not kind:
         raise CommandError("Must specify the -kind parameter")
     with error_prefix(f"Error listing config entries for kind {json.dumps(kind)}"):
-        entries = connect(parsed).get(f"/v1/config/{kind}")
+        entries = connect(parsed).get(
+            f"/v1/config/{kind}", {"filter": parsed["filter"]} if parsed["filter"] else {}
+        )
     for entry in entries or ():
         out(entry.get("Name", kind))  # a kind with only one entry may omit its name
     return 0
 
 
 def _delete(parsed: Parsed) -> int:
-    kind, name = _named(parsed)
+    if not parsed["filename"]:
+        kind, name = _named(parsed)
+    elif parsed["kind"] or parsed["name"]:
+        raise CommandError("Cannot specify -filename with -kind or -name")
+    else:
+        entry = _decode(load_file(parsed["filename"]))
+        kind, name = entry.kind, entry.name
+    if parsed["cas"] != bool(parsed["modify-index"]):
+        raise CommandError("Must specify -cas and a -modify-index greater than 0 together")
+    query = {"cas": str(parsed["modify-index"])} if parsed["cas"] else {}
     with error_prefix(f"Error deleting config entry {kind}/{name}"):
-        connect(parsed).delete(f"/v1/config/{kind}/{name}")
+        response = connect(parsed).delete(f"/v1/config/{kind}/{name}", query)
+    if query and b"true" not in response:
+        raise CommandError(f"Config entry not deleted: {kind}/{name}")
     out(f"Config entry deleted: {kind}/{name}")
     return 0
 
@@ -161,7 +174,11 @@ Usage: proconsul config list [options] -kind KIND
 
       $ proconsul config list -kind service-defaults""",
     run=_list,
-    flags=(_KIND, *NAMESPACED_FLAGS),
+    flags=(
+        _KIND,
+        string_flag("filter", "List only the entries that match this expression."),
+        *NAMESPACED_FLAGS,
+    ),
 )
 
 DELETE = Command(
@@ -172,5 +189,12 @@ Usage: proconsul config delete [options] -kind KIND -name NAME
 
       $ proconsul config delete -kind service-defaults -name web""",
     run=_delete,
-    flags=(_KIND, _NAME, *NAMESPACED_FLAGS),
+    flags=(
+        _KIND,
+        _NAME,
+        string_flag("filename", "A file with the entry, instead of -kind and -name."),
+        bool_flag("cas", "Delete only if the entry has not changed since -modify-index."),
+        uint_flag("modify-index", "The ModifyIndex that -cas compares with."),
+        *NAMESPACED_FLAGS,
+    ),
 )

@@ -45,7 +45,9 @@ class _Capture:
         self._client = client
         self._interval_s, self._duration_s = parsed["interval"], parsed["duration"]
         self._directory = Path(parsed["output"] or f"consul-debug-{int(time.time())}")
-        self._targets = list(parsed["capture"]) or list(TARGETS)
+        self._targets = [
+            "cluster" if name == "members" else name for name in parsed["capture"] or TARGETS
+        ]
         self._archive = parsed["archive"]
 
     def prepare(self) -> str:
@@ -223,6 +225,8 @@ def _pack(directory: Path, archive: Path) -> None:
 def _run(parsed: Parsed) -> int:
     if parsed.args:
         raise CommandError("==> debug: Too many arguments provided, expected 0")
+    if parsed["since"]:
+        raise CommandError("-since is not supported: run HashiCorp's hcdiag, or use -duration")
     capture = _Capture(connect(parsed), parsed)
     with error_prefix("==> Capture validation failed"):
         version = capture.prepare()
@@ -258,6 +262,7 @@ Usage: proconsul debug [options]
         strings_flag("capture", f"What to record: {', '.join(TARGETS)}. May be repeated. Default: all."),
         duration_flag("interval", "How often metrics are recorded.", INTERVAL_S),
         duration_flag("duration", "How long to record.", DURATION_S),
+        string_flag("since", "Not supported: Consul runs the program hcdiag for it."),
         bool_flag("archive", "Pack the directory into an archive.", True),
         string_flag("output", "Name of directory and archive. Default: the present time."),
         *CLIENT_FLAGS,

@@ -109,6 +109,15 @@ GROUP_HELP: dict[str, str] = {
   Shows which servers vote, and removes one that is gone for good.
 
       $ proconsul operator raft list-peers""",
+    "operator usage": """
+  Counts nodes, services and their instances.
+
+      $ proconsul operator usage instances""",
+    "troubleshoot": """
+  Looks at one Envoy or at the ports of one host. `proconsul mesh why` follows a
+  whole call.
+
+      $ proconsul troubleshoot upstreams""",
     "services": """
   Registers services with the local agent, and removes them again. `proconsul
   catalog services` lists those of all nodes.

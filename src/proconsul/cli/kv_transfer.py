@@ -9,7 +9,7 @@ import msgspec
 from proconsul.cli.command import NAMESPACED_FLAGS, Command, connect, load_data, out
 from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.cli.kv import key_argument
-from proconsul.config.goflags import Parsed
+from proconsul.config.goflags import Parsed, string_flag
 from proconsul.util import gobase64
 
 
@@ -68,15 +68,17 @@ def _import(parsed: Parsed) -> int:
     client = connect(parsed)
     with error_prefix("Cannot unmarshal data", msgspec.MsgspecError, UnicodeDecodeError):
         entries: list[_Given] = msgspec.json.decode(data, type=list[_Given] | None) or []
+    prefix = parsed["prefix"].strip("/")
     for entry in entries:
+        key = f"{prefix}/{entry.key}" if prefix else entry.key
         with error_prefix(f"Error base 64 decoding value for key {entry.key}", ValueError):
             value = gobase64.decode(entry.value)
         query: dict[str, Any] = {"flags": str(entry.flags)} if entry.flags else {}
         if entry.namespace:
             query["ns"] = entry.namespace
-        with error_prefix(f"Error! Failed writing data for key {entry.key}"):
-            client.put(f"/v1/kv/{entry.key}", value, query)
-        out(f"Imported: {entry.key}")
+        with error_prefix(f"Error! Failed writing data for key {key}"):
+            client.put(f"/v1/kv/{key}", value, query)
+        out(f"Imported: {key}")
     return 0
 
 
@@ -102,5 +104,5 @@ Usage: proconsul kv import [DATA]
       $ proconsul kv import @web-keys.json
       $ proconsul kv export -datacenter dc1 web/ | proconsul kv import -datacenter dc2 -""",
     run=_import,
-    flags=NAMESPACED_FLAGS,
+    flags=(string_flag("prefix", "The folder into which the keys are written."), *NAMESPACED_FLAGS),
 )

@@ -12,6 +12,7 @@ from importlib import import_module
 
 from proconsul.cli.command import Command, err, out
 from proconsul.cli.errors import CommandError, UsageError
+from proconsul.cli.unsupported import run_unsupported
 
 COMMANDS: dict[str, tuple[str, str]] = {
     "acl auth-method create": (".acl.auth_method:CREATE", "Create an ACL auth method"),
@@ -125,6 +126,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
         ".operator:SET_CONFIG",
         "Modify the current Autopilot configuration",
     ),
+    "operator autopilot state": (".operator_reports:STATE", "Display the health of the servers"),
     "operator raft list-peers": (
         ".operator:LIST_PEERS",
         "Display the current Raft peer configuration",
@@ -141,12 +143,17 @@ COMMANDS: dict[str, tuple[str, str]] = {
         ".operator:TRANSFER_LEADER",
         "Transfer raft leadership to another server",
     ),
+    "operator usage instances": (".operator_reports:INSTANCES", "Counts services and instances"),
     "reload": (".membership:RELOAD", "Triggers the agent to reload configuration files"),
     "rtt": (".rtt:RTT", "Estimates network round trip time between nodes"),
     "services deregister": (".services:DEREGISTER", "Deregister services with the local agent"),
     "services register": (".services:REGISTER", "Register services with the local agent"),
     "setup": (".setup.command:COMMAND", "Sets this machine up as a server, gateway or client"),
-    "snapshot inspect": (".snapshot:INSPECT", "Displays information about a Consul snapshot file"),
+    "snapshot decode": (".snapshot_contents:DECODE", "Prints the records of a snapshot file"),
+    "snapshot inspect": (
+        ".snapshot_contents:INSPECT",
+        "Displays information about a Consul snapshot file",
+    ),
     "snapshot restore": (".snapshot:RESTORE", "Restores snapshot of Consul server state"),
     "snapshot save": (".snapshot:SAVE", "Saves snapshot of Consul server state"),
     "tls ca create": (".tls:CA_CREATE", "Create a new CA"),
@@ -154,6 +161,9 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "tls ca status": (".agent_ca:STATUS", "Show the managed CA and its rotation"),
     "tls cert create": (".tls:CERT_CREATE", "Create a new certificate"),
     "tls cert revoke": (".agent_ca:REVOKE", "Stop renewing the certificate of an agent"),
+    "troubleshoot ports": (".troubleshoot:PORTS", "Tests the TCP ports of a host"),
+    "troubleshoot proxy": (".troubleshoot:PROXY", "Checks one upstream of an Envoy"),
+    "troubleshoot upstreams": (".troubleshoot:UPSTREAMS", "Lists the upstreams of an Envoy"),
     "validate": (".agent:VALIDATE", "Validate config files/directories"),
     "watch": (".watch:WATCH", "Watch for changes in Consul"),
     "version": (".version:COMMAND", "Prints the version"),
@@ -179,11 +189,13 @@ GROUPS: dict[str, str] = {
     "operator": "Provides cluster-level tools for Consul operators",
     "operator autopilot": "Provides tools for modifying Autopilot configuration",
     "operator raft": "Provides cluster-level tools for Consul operators",
+    "operator usage": "Counts what is in the catalog",
     "services": "Interact with services",
     "snapshot": "Saves, restores and inspects snapshots of Consul server state",
     "tls": "Builtin helpers for creating CAs and certificates",
     "tls ca": "Helpers for CAs",
     "tls cert": "Helpers for certificates",
+    "troubleshoot": "Look at one Envoy or one host",
 }
 """Words that are the beginning of commands, and their descriptions."""
 
@@ -210,6 +222,8 @@ def _dispatch(args: list[str]) -> int:
     if not args or args[0] in _HELP:
         (out if args else err)(_overview(""))
         return 0 if args else 127
+    if (status := run_unsupported(args)) is not None:
+        return status
     for words in (3, 2, 1):
         name = " ".join(args[:words])
         if len(args) >= words and name in COMMANDS:

@@ -19,6 +19,8 @@ def run(parsed: Parsed) -> int:
     with error_prefix("Failed to compile status regexp", re.error):
         pattern = re.compile(parsed["status"])
     query: dict[str, str] = {"segment": parsed["segment"]}
+    if parsed["filter"]:
+        query["filter"] = parsed["filter"]
     if parsed["wan"]:
         query["wan"] = "1"
     with error_prefix("Error retrieving members"):
@@ -85,6 +87,7 @@ Usage: proconsul members [options]
     flags=(
         bool_flag("detailed", "Show every tag of each node."),
         bool_flag("wan", "Show the servers of all datacenters. The agent must be a server."),
+        string_flag("filter", "Show only the members that match this filter expression."),
         string_flag("status", "Show only nodes whose status matches this expression.", ".*"),
         string_flag(
             "segment", "A feature of Consul Enterprise. The value is sent unchanged.", _ALL_SEGMENTS

@@ -43,6 +43,7 @@ def _from_flags(parsed: Parsed) -> dict[str, Any]:
         "Name": parsed["name"],
         "Address": parsed["address"],
         "Port": parsed["port"],
+        "SocketPath": parsed["socket"],
         "Tags": parsed["tag"],
         "Meta": pairs(parsed["meta"], "meta"),
         "TaggedAddresses": {
@@ -95,6 +96,7 @@ Usage: proconsul services register [options] [FILE...]
         strings_flag("meta", "Metadata, as key=value. May be given several times."),
         string_flag("name", "Name of the service."),
         int_flag("port", "Port of the service."),
+        string_flag("socket", "Path of the service's Unix socket, instead of address and port."),
         strings_flag("tag", "A tag. May be given several times."),
         strings_flag("tagged-address", "A tagged address, as key=host:port. May be repeated."),
         *NAMESPACED_FLAGS,

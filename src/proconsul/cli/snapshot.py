@@ -1,4 +1,4 @@
-"""`snapshot save`, `restore` and `inspect`."""
+"""`snapshot save` and `restore`."""
 
 from __future__ import annotations
 
@@ -6,14 +6,16 @@ import os
 import tempfile
 from pathlib import Path
 
+from proconsul.cli.client import Client
 from proconsul.cli.command import API_FLAGS, Command, connect, out
 from proconsul.cli.errors import CommandError, error_prefix, file_errors, os_reason
-from proconsul.config.goflags import Parsed
+from proconsul.config.goflags import Parsed, string_flag
 
 _PATH = "/v1/snapshot"
 
 
-def _file(parsed: Parsed) -> Path:
+def file_argument(parsed: Parsed) -> Path:
+    """Returns the only argument. Raises `CommandError`."""
     if not parsed.args:
         raise CommandError("Missing FILE argument")
     if len(parsed.args) > 1:
@@ -21,12 +23,32 @@ def _file(parsed: Parsed) -> Path:
     return Path(parsed.args[0])
 
 
+def _with_details(path: Path, wanted: set[str], client: Client) -> Path:
+    """Adds facts about the agent to the name of the file, before its extension."""
+    with error_prefix("Error querying Consul agent"):
+        about = client.get("/v1/agent/self")
+    details = {
+        "version": about["Config"]["Version"],
+        "dc": client.settings.datacenter or about["Config"]["Datacenter"],
+        "node": about["Config"]["NodeName"],
+        "status": "leader" if about["Stats"]["consul"].get("leader") == "true" else "follower",
+    }
+    if unknown := wanted - details.keys():
+        raise CommandError(f'-append-filename has no "{min(unknown)}": use {",".join(details)}')
+    with error_prefix("Invalid file name", ValueError):
+        return path.with_stem(
+            "-".join([path.stem, *(details[key] for key in details if key in wanted)])
+        )
+
+
 def _save(parsed: Parsed) -> int:
     from proconsul.raft.snapshot_archive import ArchiveError, read_archive
     from proconsul.raft.snapshots import sync_directory
 
-    path = _file(parsed)
+    path = file_argument(parsed)
     client = connect(parsed)
+    if parsed["append-filename"]:
+        path = _with_details(path, set(parsed["append-filename"].split(",")), client)
     unverified: Path | None = None
     try:
         # The name is random, so that nobody can have created a link with it.
@@ -55,35 +77,13 @@ def _save(parsed: Parsed) -> int:
 
 
 def _restore(parsed: Parsed) -> int:
-    path = _file(parsed)
+    path = file_argument(parsed)
     client = connect(parsed)
     with file_errors("Error opening snapshot file", path):
         file = path.open("rb")
     with file, error_prefix("Error restoring snapshot"):
         client.upload(_PATH, file)
     out("Restored snapshot")
-    return 0
-
-
-def _inspect(parsed: Parsed) -> int:
-    from proconsul.raft.snapshot_archive import ArchiveError, read_archive
-
-    path = _file(parsed)
-    with (
-        file_errors("Error opening snapshot file", path),
-        error_prefix("Error verifying snapshot", ArchiveError),
-        path.open("rb") as file,
-    ):
-        meta = read_archive(file, None)
-    rows = {
-        "ID": meta.id,
-        "Size": meta.size,
-        "Index": meta.index,
-        "Term": meta.term,
-        "Version": meta.version,
-    }
-    width = max(map(len, rows)) + 6
-    out("".join(f"{name.ljust(width)}{value}\n" for name, value in rows.items()))
     return 0
 
 
@@ -101,7 +101,12 @@ Usage: proconsul snapshot save [options] FILE
 
       $ proconsul snapshot save -stale backup.snap""",
     run=_save,
-    flags=API_FLAGS,
+    flags=(
+        string_flag(
+            "append-filename", "What to add to the name of the file: any of version,dc,node,status."
+        ),
+        *API_FLAGS,
+    ),
 )
 
 RESTORE = Command(
@@ -115,15 +120,4 @@ Usage: proconsul snapshot restore [options] FILE
       $ proconsul snapshot restore backup.snap""",
     run=_restore,
     flags=API_FLAGS,
-)
-
-INSPECT = Command(
-    usage="""
-Usage: proconsul snapshot inspect [options] FILE
-
-  Checks a snapshot file, and shows its size and how old its state is. No agent is
-  needed.
-
-      $ proconsul snapshot inspect backup.snap""",
-    run=_inspect,
 )

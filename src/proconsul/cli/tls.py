@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from proconsul.cli.command import Command, out
-from proconsul.cli.errors import CommandError, file_errors
+from proconsul.cli.errors import CommandError, error_prefix, file_errors
 from proconsul.config.goflags import Parsed, bool_flag, int_flag, string_flag, strings_flag
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ _WARNING = """==> WARNING: Server Certificates grants authority to become a
 def _ca_create(parsed: Parsed) -> int:
     from proconsul.pki import certs
 
-    domain = parsed["domain"]
+    domain, days = parsed["domain"], _days(parsed)
     certificate, key = Path(f"{domain}-agent-ca.pem"), Path(f"{domain}-agent-ca-key.pem")
     for path in (certificate, key):
         if path.exists():
@@ -30,7 +30,12 @@ def _ca_create(parsed: Parsed) -> int:
     constraints: list[str] = []
     if parsed["name-constraint"]:
         constraints = [*parsed["additional-name-constraint"], domain, "localhost"]
-    _save(certs.create_ca(days=_days(parsed), name_constraints=constraints), certificate, key)
+    uri = parsed["cluster-id"] and f"spiffe://{parsed['cluster-id']}.{domain}"
+    with error_prefix("Invalid name", ValueError):
+        ca = certs.create_ca(
+            days=days, name_constraints=constraints, common_name=parsed["common-name"], uri=uri
+        )
+    _save(ca, certificate, key)
     return 0
 
 
@@ -119,6 +124,8 @@ Usage: proconsul tls ca create [options]
             "additional-name-constraint",
             "A further DNS name that the CA may sign for, with -name-constraint. May be repeated.",
         ),
+        string_flag("cluster-id", "Adds the URI spiffe://ID.DOMAIN to the certificate."),
+        string_flag("common-name", "Name of the CA. Default: Consul Agent CA and a number."),
         int_flag("days", "Days that the CA is valid for. Defaults to 5 years.", 1825),
         string_flag("domain", "Domain of the cluster.", "consul"),
         bool_flag(

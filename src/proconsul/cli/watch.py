@@ -25,7 +25,7 @@ from proconsul.util.goquote import go_quote
 def _watch(parsed: Parsed) -> WatchPlan:
     params: dict[str, Any] = {
         name: parsed[name]
-        for name in ("type", "key", "prefix", "service", "state", "name")
+        for name in ("type", "key", "prefix", "service", "state", "name", "filter")
         if parsed[name]
     }
     if parsed["tag"]:
@@ -128,6 +128,9 @@ Usage: proconsul watch [options] [child...]
         string_flag("passingonly", "With true, only healthy instances, for type service."),
         string_flag("state", "The state of checks, for type checks."),
         string_flag("name", "The name of events, for type event."),
+        string_flag(
+            "filter", "A filter expression, for types services, nodes, service and checks."
+        ),
         bool_flag("shell", "Run the child in a shell: the one in SHELL, or /bin/sh.", True),
         WAIT_FLAG,
         *API_FLAGS,

@@ -41,7 +41,7 @@ def service_body(tree: Mapping[str, Any], source: str) -> dict[str, Any]:
             "service has no name", key="services.name", source=source, remedy='Set name = "..."'
         )
     kind = tree.get("kind", "")
-    if kind not in SERVICE_KINDS:
+    if kind not in {*SERVICE_KINDS, "api-gateway"}:  # that one is refused below, with the reason
         raise SettingError(
             f'service "{name}": unknown kind "{kind}"',
             key="services.kind",

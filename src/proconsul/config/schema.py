@@ -115,7 +115,6 @@ CHECK_ALIASES = {
 def _service_section(*, is_sidecar: bool = False) -> dict[str, Spec]:
     """Returns the keys of `ServiceBody`, and those of later versions, which are reported by name."""
     service = _section_of(ServiceBody)
-    service["ports"] = ListOf({"name": _S, "port": _I, "default": _B})
     service["proxy"]["expose"]["port"] = _I
     for path in (*WITHOUT_EFFECT, *UNSUPPORTED):
         *parents, key = path.split(".")

@@ -9,6 +9,7 @@ from operator import attrgetter
 from typing import Annotated, Any
 
 from msgspec import UNSET, UnsetType, field
+from msgspec.structs import replace
 from typing_extensions import override
 
 from proconsul.domain.base import GoStruct, Int64, Uint64
@@ -70,6 +71,14 @@ class Node(GoStruct, frozen=True, gc=False):
 class ServiceAddress(GoStruct, frozen=True, gc=False):
     address: str = ""
     port: Int64 = 0
+
+
+class ServicePort(GoStruct, frozen=True, gc=False):
+    """One of the named ports of an instance."""
+
+    name: str = ""
+    port: Int64 = 0
+    default: bool = False
 
 
 class Weights(GoStruct, frozen=True, gc=False):
@@ -186,6 +195,9 @@ class NodeService(GoStruct, frozen=True, gc=False):
     )
     meta: Annotated[dict[str, str] | None, Tag.SIDECAR_INHERITS] = None
     port: Int64 = 0
+    ports: Annotated[
+        list[ServicePort] | UnsetType | None, Tag.OMIT_EMPTY | Tag.AFTER_CONSUL_1_8
+    ] = UNSET
     weights: Weights | None = None
     enable_tag_override: bool = False
     proxy: Annotated[ConnectProxyConfig, Tag.NO_TXN] = ConnectProxyConfig()
@@ -203,6 +215,16 @@ class NodeService(GoStruct, frozen=True, gc=False):
     @property
     def is_gateway(self) -> bool:
         return self.kind in GATEWAY_KINDS
+
+    def with_default_port(self) -> NodeService:
+        """Fills in `port` with the default one of `ports`, or the first, for callers that know only one."""
+        if self.port or not self.ports:
+            return self
+        return replace(self, port=max(self.ports, key=attrgetter("default")).port)
+
+    def named_port(self, name: str) -> int:
+        """Returns the port of this name, which is in lower case, or 0."""
+        return next((row.port for row in self.ports or () if row.name.lower() == name), 0)
 
     def best_address(self, *, wan: bool) -> tuple[str, int]:
         """Returns the instance's own address ("" if it has none) and port."""
@@ -303,6 +325,19 @@ class HealthCheckDefinition(GoStruct, frozen=True, gc=False):
     alias_node: str = ""
     alias_service: str = ""
     ttl_ns: Int64 = 0
+    tls_server_name: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = UNSET
+    disable_redirects: Annotated[bool | UnsetType, Tag.AFTER_CONSUL_1_8] = UNSET
+    tcp_use_tls: Annotated[bool | UnsetType, Tag.AFTER_CONSUL_1_8] = field(
+        default=UNSET, name="TCPUseTLS"
+    )
+    udp: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = UNSET
+    h2ping: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = field(default=UNSET, name="H2PING")
+    h2ping_use_tls: Annotated[bool | UnsetType, Tag.AFTER_CONSUL_1_8] = field(
+        default=UNSET, name="H2PingUseTLS"
+    )
+    os_service: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = field(
+        default=UNSET, name="OSService"
+    )
 
     @property
     def kind(self) -> str:
@@ -318,7 +353,8 @@ class HealthCheckDefinition(GoStruct, frozen=True, gc=False):
             return "alias"
         if self.script_args:
             return "docker" if self.docker_container_id and every else "script"
-        return ""
+        later = (kind for kind in ("udp", "h2ping", "os_service") if every and getattr(self, kind))
+        return next(later, "")
 
 
 class HealthCheck(GoStruct, frozen=True, gc=False):

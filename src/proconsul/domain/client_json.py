@@ -43,4 +43,5 @@ def check_for_client(row: dict[str, Any]) -> dict[str, Any]:
     definition["Body"] = given.get("Body", "")
     definition["TLSSkipVerify"] = given.get("TLSSkipVerify", False)
     definition["TCP"] = given.get("TCP", "")
-    return row | {"Definition": definition}
+    later = ("TLSServerName", "TCPUseTLS", "UDP", "OSService")
+    return row | {"Definition": definition | {key: given[key] for key in later if key in given}}

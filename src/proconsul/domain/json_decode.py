@@ -32,7 +32,7 @@ from proconsul.domain.definitions import (
     ServiceBody,
     ServiceDefinition,
 )
-from proconsul.domain.fields import Tag, declared_fields
+from proconsul.domain.fields import Tag, declared_fields, tagged
 from proconsul.domain.golang.parse import (
     GoDecodeError,
     is_unset,
@@ -51,8 +51,8 @@ _Field = tuple[str, Any, str, type | None]
 _IGNORED: dict[type, frozenset[str]] = {
     CheckType: frozenset({"serviceid", "service_id"}),
     DeregisterRequest: frozenset({"address"}),
-    HealthCheck: frozenset({"exposedport"}),
-    NodeService: frozenset({"contenthash"}),
+    HealthCheck: frozenset({"exposedport", "interval", "timeout"}),
+    NodeService: frozenset({"contenthash", "datacenter"}),
 }
 """Fields that official clients send, but that have no meaning in a request."""
 _OWN_DECODER = frozenset(
@@ -98,7 +98,21 @@ def decode_struct(value: Any, type_: type[T], where: str = "") -> T:
     if type_ is NodeService and (connect := kwargs.get("connect")) and connect.sidecar_service:
         sidecar = decode_struct(connect.sidecar_service, ServiceBody)
         kwargs["connect"] = ServiceConnect(connect.native, sidecar.as_stored())
-    return type_(**kwargs)
+    return type_(**_without_empty(type_, kwargs))
+
+
+def _without_empty(type_: type, values: dict[str, Any]) -> dict[str, Any]:
+    """Leaves later fields unset if a client sends their zero values, so that the log does not have them."""
+    for name in _unset_if_empty(type_):
+        if not values.get(name, True):
+            del values[name]
+    return values
+
+
+@cache
+def _unset_if_empty(type_: type) -> list[str]:
+    later = tagged(type_, Tag.AFTER_CONSUL_1_8 | Tag.OMIT_EMPTY)
+    return [field.name for field in later if field.default is msgspec.UNSET]
 
 
 def _field_path(type_: type, where: str, field: str) -> str:
@@ -226,7 +240,7 @@ def decode_service_definition(value: Any) -> ServiceDefinition:
             token = converted
         else:
             kwargs[name] = converted
-    service = NodeService(**kwargs)
+    service = NodeService(**_without_empty(NodeService, kwargs)).with_default_port()
     if not service.id:
         service = msgspec.structs.replace(service, id=service.service)
     if service.proxy.upstreams:

@@ -73,33 +73,13 @@ def without_later_fields(service: Mapping[str, Any]) -> Known:
     rest = _cut(service, _LATER, wanted, _REMEDIES)
     idle = [f"{path} ({text})" for path, text in _CONSEQUENCES.items() if path in wanted]
     unsupported = {path: text for path, text in _REMEDIES.items() if path in wanted}
-    return Known(_with_one_port(rest), idle, unsupported)
+    return Known(rest, idle, unsupported)
 
 
 def without_field(service: Mapping[str, Any], path: str) -> tuple[Mapping[str, Any], bool]:
     """Returns the definition without a field, and whether the field requested something."""
     wanted: set[str] = set()
     return _cut(service, _tree([path]), wanted, ()), bool(wanted)
-
-
-def _with_one_port(service: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Replaces a list of `ports` by `port`: the given one, or else the default one in the list."""
-    key = next((key for key in service if key.lower() == "ports"), "")
-    ports = service.get(key)
-    if not isinstance(ports, list):
-        return service
-    default: dict[str, Any] = {}
-    for at, port in enumerate(ports):
-        if not isinstance(port, dict):
-            return service
-        named = {name.lower(): value for name, value in port.items()}
-        if not at or (named.get("default") and not default.get("default")):
-            default = named
-    found = {name: value for name, value in service.items() if name != key}
-    if default.get("port") and not any(found.get(name) for name in ("port", "Port")):
-        found = {name: value for name, value in found.items() if name != "Port"}
-        found["port"] = default["port"]
-    return found
 
 
 def _has_effect(value: Any) -> bool:

@@ -20,6 +20,7 @@ from proconsul.domain.catalog import (
 from proconsul.domain.golang.parse import NESTING_MAX
 from proconsul.util.address import host_port
 from proconsul.util.goquote import go_quote
+from proconsul.util.unsupported import API_GATEWAY
 
 _RESERVED_PREFIX = "consul-"
 _PAIRS_MAX = 64
@@ -141,9 +142,11 @@ def _free_form_problem(value: object, nulls: bool, levels: int) -> str | None:
 
 
 def check_service(service: NodeService) -> list[str]:
-    """Returns all errors in the definition of a proxy or gateway."""
+    """Returns all errors in the ports of a service, and in the definition of a proxy or gateway."""
     proxy, kind = service.proxy, service.kind
-    wrong: list[str] = []
+    wrong = list(islice(_wrong_ports(service), _PROBLEMS_MAX))
+    if kind == "api-gateway":
+        wrong.append(API_GATEWAY)
     if proxy.config and (problem := free_form_problem(proxy.config, "Proxy.Config")):
         wrong.append(problem)
     for at, upstream in enumerate(proxy.upstreams or ()):
@@ -176,6 +179,18 @@ def check_service(service: NodeService) -> list[str]:
             if value:
                 wrong.append(f"The Proxy.{name} configuration is invalid for a {kind}")
     return wrong
+
+
+def _wrong_ports(service: NodeService) -> Iterator[str]:
+    names = set[str]()
+    for at, row in enumerate(service.ports or ()):
+        if not row.name.strip() or row.name.lower() in names:
+            yield f"Ports[{at}] needs a Name of its own"
+        if not 0 < row.port <= _PORT_MAX:
+            yield f"Ports[{at}].Port must be between 1 and {_PORT_MAX}"
+        if row.default and row.port != service.port:
+            yield f"Ports[{at}] cannot be the default beside port {service.port}: keep one of them"
+        names.add(row.name.lower())
 
 
 def _wrong_upstreams(upstreams: Iterable[Upstream]) -> Iterator[str]:

@@ -118,6 +118,10 @@ def parse_watch(params: Mapping[str, Any], excepted: tuple[str, ...] = ()) -> Wa
     if maker is None:
         raise WatchError(f"Unsupported watch type: {kind}")
     path, query, form, by_hash = maker(given)
+    if kind in {"services", "nodes", "service", "checks"} and (
+        expression := given.string("filter")
+    ):
+        query["filter"] = expression
     for name in excepted:
         if name in given.params:
             rest[name] = given.params.pop(name)

@@ -50,6 +50,8 @@ def create_ca(
     *,
     days: int = 1825,
     name_constraints: Iterable[str] = (),
+    common_name: str = "",
+    uri: str = "",
     now: datetime | None = None,
 ) -> KeyPair:
     """Creates a self-signed CA, valid only for the DNS domains in `name_constraints`, if there are any."""
@@ -58,7 +60,7 @@ def create_ca(
     name = x509.Name(
         [
             x509.NameAttribute(NameOID.ORGANIZATION_NAME, "proconsul"),
-            x509.NameAttribute(NameOID.COMMON_NAME, f"Consul Agent CA {serial}"),
+            x509.NameAttribute(NameOID.COMMON_NAME, common_name or f"Consul Agent CA {serial}"),
         ]
     )
     own_id = key_id(key.public_key())
@@ -69,6 +71,9 @@ def create_ca(
         .add_extension(x509.SubjectKeyIdentifier(own_id), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier(own_id, None, None), critical=False)
     )
+    if uri:
+        names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri)])
+        builder = builder.add_extension(names, critical=False)
     permitted = [x509.DNSName(domain) for domain in name_constraints]
     if permitted:
         builder = builder.add_extension(x509.NameConstraints(permitted, None), critical=True)

@@ -11,7 +11,7 @@ from typing import Any
 from proconsul.domain.base import GoStruct
 from proconsul.domain.fields import Tag, tagged
 
-_LATER_IN_VIEWS = frozenset({"Interval", "Timeout", "ExposedPort"})
+_LATER_IN_VIEWS = frozenset({"Datacenter", "Interval", "Timeout", "ExposedPort"})
 """Later fields that handlers add to their responses, and that no struct declares as such."""
 
 
@@ -37,6 +37,11 @@ def as_of_1_8(ours: Any, theirs: Any) -> Any:
         return ours
     reduced = as_of_1_8(whole, wanted)
     return theirs if reduced != whole and json.dumps(reduced) == json.dumps(wanted) else ours
+
+
+def alike_in_1_8(first: Any, second: Any) -> bool:
+    """Returns True if two responses differ only in later fields, whichever of them is ours."""
+    return bool(as_of_1_8(first, second) == as_of_1_8(second, first))
 
 
 @cache

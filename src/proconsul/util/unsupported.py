@@ -55,6 +55,7 @@ _FIELDS = {
     "ratelimits": enterprise("Rate limits of services"),
     "prioritizebylocality": enterprise("Priorities by locality"),
     "failoverpolicy": enterprise("Failover policies"),
+    "sessionname": "Checks of the type session are not supported: use a TTL check",
     "destinationport": enterprise("Named ports in the mesh"),
 }
 """Fields of any struct, in lower case and without underscores."""

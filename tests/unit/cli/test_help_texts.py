@@ -29,7 +29,9 @@ _NOT_ALONE = (
     "connect proxy",
     "lock",
     "watch",
+    "snapshot decode",
     "snapshot inspect",
+    "troubleshoot ports",
     "validate",
     "setup",
 )

@@ -54,6 +54,11 @@ class ExposedChecks:
             if route.sidecar.id == sidecar.id and (path := _target(route.how))
         ]
 
+    def port(self, check_id: str) -> int:
+        """Returns the sidecar's port through which a check runs, or 0."""
+        route = self._current().get(check_id)
+        return route.port if route else 0
+
     def routed(self, spec: CheckSpec) -> CheckSpec:
         """Returns the check as it has to be run now: through a sidecar, or unchanged."""
         how = spec.how

@@ -7,7 +7,7 @@ from typing import Any
 
 from proconsul.cli.command import API_FLAGS, Command, connect, out
 from proconsul.cli.errors import CommandError, error_prefix, file_errors
-from proconsul.config.goflags import Parsed, string_flag
+from proconsul.config.goflags import Parsed, bool_flag, string_flag
 
 _CONFIGURATION = "/v1/connect/ca/configuration"
 _SHOWN = ("Provider", "Config", "State", "CreateIndex", "ModifyIndex")
@@ -28,6 +28,8 @@ def _set(parsed: Parsed) -> int:
     # Go's decoder accepts keys in any case, and ignores unknown ones.
     names = {key.lower(): key for key in _TAKEN}
     body = {names[key.lower()]: value for key, value in given.items() if key.lower() in names}
+    if parsed["force-without-cross-signing"]:
+        body["ForceWithoutCrossSigning"] = True
     with error_prefix("Error setting CA configuration"):
         connect(parsed).put(_CONFIGURATION, json.dumps(body).encode())
     out("Configuration updated!")
@@ -64,5 +66,12 @@ Usage: proconsul connect ca set-config [options]
 
       $ proconsul connect ca set-config -config-file ca.json""",
     run=_set,
-    flags=(string_flag("config-file", "The path to the config file to use."), *API_FLAGS),
+    flags=(
+        string_flag("config-file", "The path to the config file to use."),
+        bool_flag(
+            "force-without-cross-signing",
+            "Rotate even if the old root cannot sign the new one. Calls may fail meanwhile.",
+        ),
+        *API_FLAGS,
+    ),
 )

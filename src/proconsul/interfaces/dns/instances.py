@@ -43,6 +43,8 @@ class Shape(NamedTuple):
     datacenter: str
     qtype: int
     ttl: int
+    port: str = ""
+    """The name of the port in SRV records. It is empty for the default port."""
 
 
 def address_record(name: Name | None, ip: bytes, qtype: int, ttl: int) -> Record | None:
@@ -121,15 +123,20 @@ def _srv_instance(shape: Shape, row: CheckServiceNode, target: Name, ip: bytes) 
 
 
 def _srv(shape: Shape, row: CheckServiceNode, target: Name) -> Record:
-    port = addresses.service_port(shape.settings, shape.datacenter, row.service)
-    head = _SRV.pack(PRIORITY, addresses.weight(row) & 0xFFFF, port & 0xFFFF)
+    head = _SRV.pack(PRIORITY, addresses.weight(row) & 0xFFFF, _port(shape, row) & 0xFFFF)
     return Record(None, dns.SRV, shape.ttl, (head, target))
 
 
 def _srv_key(shape: Shape, row: CheckServiceNode) -> Hashable:
     settings, dc = shape.settings, shape.datacenter
     address = addresses.service_address(settings, dc, row.service, dns.ANY)
-    return row.node.node, address, addresses.service_port(settings, dc, row.service)
+    return row.node.node, address, _port(shape, row)
+
+
+def _port(shape: Shape, row: CheckServiceNode) -> int:
+    if shape.port:
+        return row.service.named_port(shape.port)
+    return addresses.service_port(shape.settings, shape.datacenter, row.service)
 
 
 def _aliased(

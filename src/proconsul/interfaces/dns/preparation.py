@@ -84,6 +84,8 @@ class Preparation:
         if not healthy:
             is_healthy = partial(addresses.is_healthy, only_passing=self._only_passing)
             rows = yield from filter_rows(rows, is_healthy)
+        if shape.port:
+            rows = yield from filter_rows(rows, lambda row: row.service.named_port(shape.port) > 0)
         instances = yield from instances_of(shape, rows)
         plain = not ordered and shape.qtype != dns.SRV
         plain = plain and all(instance.alias is None for instance in instances)

@@ -5,10 +5,13 @@ from __future__ import annotations
 import binascii
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from proconsul.wire import dns
 
 _KINDS = frozenset({"service", "connect", "ingress", "node", "query", "addr"})
+_QUALIFIERS = frozenset({"dc", "ns", "ap", "port"})
+"""Labels that say what the label before them is, as in `web.service.grpc.port.dc2.dc`."""
 
 
 class ServiceQuestion(Struct, frozen=True):
@@ -21,6 +24,8 @@ class ServiceQuestion(Struct, frozen=True):
     ingress: bool = False
     may_fail_over: bool = False
     """True if the name has no datacenter."""
+    port: str = ""
+    """The name of a port. Only the instances that have it count."""
 
 
 class NodeLookup(Struct, frozen=True):
@@ -31,7 +36,7 @@ class NodeLookup(Struct, frozen=True):
 
 
 class QueryLookup(Struct, frozen=True):
-    """`name.query[.dc]`."""
+    """`name.query[.dc]`, `_name._tcp.query[.dc]`."""
 
     query: str
     datacenter: str
@@ -71,28 +76,44 @@ def datacenter_above(labels: dns.Name, datacenter: str) -> str | None:
         del texts[0]
         if texts and texts[0] == "service":
             del texts[0]
-    elif texts and texts[0] in _KINDS:
+    elif (texts and texts[0] in _KINDS) or (texts and texts[0] in _QUALIFIERS):
         del texts[0]
-    if len(texts) > 1:
-        return None
-    return texts[0] if texts else datacenter
+    qualifiers = _qualifiers(texts)
+    return None if qualifiers is None else qualifiers.get("dc", datacenter)
+
+
+def _qualifiers(suffixes: list[str]) -> dict[str, str] | None:
+    """Parses the labels after the kind. A last one without a qualifier is the datacenter.
+
+    Returns None if they are malformed, or name a peer or another namespace or partition.
+    """
+    values = suffixes[::2]
+    found = dict(zip([*suffixes[1::2], "dc"], values, strict=False))
+    is_default = found.get("ns", "default") == found.get("ap", "default") == "default"
+    return (
+        found if is_default and len(found) == len(values) and found.keys() <= _QUALIFIERS else None
+    )
 
 
 def _of_kind(kind: str, parts: list[str], suffixes: list[str], datacenter: str) -> Lookup | None:
     if kind == "addr":
         return _address(parts)
-    if not parts or len(suffixes) > 1:
+    qualifiers = _qualifiers(suffixes)
+    if not parts or qualifiers is None or ("port" in qualifiers and kind != "service"):
         return None
-    datacenter = suffixes[0] if suffixes else datacenter
+    datacenter, anywhere = qualifiers.get("dc", datacenter), "dc" not in qualifiers
     match kind:
         case "service":
-            return _service(parts, datacenter, may_fail_over=not suffixes)
+            question = _service(parts, datacenter, may_fail_over=anywhere)
+            return replace(question, port=qualifiers.get("port", ""))
         case "connect":
-            return ServiceQuestion(parts[-1], datacenter, connect=True, may_fail_over=not suffixes)
+            return ServiceQuestion(parts[-1], datacenter, connect=True, may_fail_over=anywhere)
         case "ingress":
-            return ServiceQuestion(parts[-1], datacenter, ingress=True, may_fail_over=not suffixes)
+            return ServiceQuestion(parts[-1], datacenter, ingress=True, may_fail_over=anywhere)
         case "node":
             return NodeLookup(".".join(parts), datacenter)
+        case _ if len(parts) > 1 and parts[0].startswith("_") and parts[-1].startswith("_"):
+            return QueryLookup(".".join(parts[:-1])[1:], datacenter)  # RFC 2782
         case _:
             return QueryLookup(".".join(parts), datacenter)
 

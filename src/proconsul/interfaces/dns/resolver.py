@@ -185,7 +185,7 @@ class ZoneResolver:
             self._fail(reply, error)
             return
         ttl = self.settings.ttl_of(lookup.service)
-        shape = Shape(self.settings, lookup.datacenter, request.question.qtype, ttl)
+        shape = Shape(self.settings, lookup.datacenter, request.question.qtype, ttl, lookup.port)
         await self._show(request, shape, rows, (lookup, request.question.qtype), reply)
 
     async def _query(self, request: DnsRequest, lookup: QueryLookup, reply: DnsReply) -> None:

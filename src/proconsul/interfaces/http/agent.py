@@ -9,27 +9,27 @@ import platform
 import socket
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 from typing import Any
 
-from proconsul import CONSUL_VERSION, VERSION
+from proconsul import BUILD_DATE, CONSUL_VERSION, VERSION
 from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.interfaces.http import views
-from proconsul.interfaces.http.api import HttpApi
+from proconsul.interfaces.http.api import HttpApi, complete
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.query import LIST_CHARS_MAX, ApiRequest, parse_bool
-from proconsul.interfaces.http.responses import text_response
+from proconsul.interfaces.http.responses import JSON_HEAD, text_response
 from proconsul.net.http import Response
 from proconsul.rpc.filters import load_filter
 from proconsul.runtime.scheduler import run_steps
 from proconsul.telemetry.logs import Monitor, is_level
-from proconsul.telemetry.metrics import PROMETHEUS_CONTENT_TYPE
+from proconsul.telemetry.metrics import INTERVAL_S, PROMETHEUS_CONTENT_TYPE
+from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
 
 ALL_SEGMENTS = "_all"
-UNKNOWN_DATE = "1970-01-01T00:00:01Z"
-"""The date that Consul reports for a build without a date."""
 
 
 class _MemberRow(GoStruct, frozen=True, gc=False):
@@ -53,10 +53,9 @@ async def self_(api: HttpApi, req: ApiRequest) -> Response:
 
 async def version(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/version: the version of Consul whose API this is, as in `/v1/agent/self`."""
-    authorizer = await api.agent.access.authorizer(api.token(req))
-    if not authorizer.agent_read(api.config.node_name):
+    if not await _reads_agent(api, req):
         raise PermissionDeniedError
-    view = {"SHA": "", "BuildDate": UNKNOWN_DATE, "HumanVersion": CONSUL_VERSION, "FIPS": ""}
+    view = {"SHA": "", "BuildDate": BUILD_DATE, "HumanVersion": CONSUL_VERSION, "FIPS": ""}
     return api.json(req, view | {"ProconsulVersion": VERSION})
 
 
@@ -80,18 +79,42 @@ async def members(api: HttpApi, req: ApiRequest) -> Response:
 
 async def metrics(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/metrics"""
-    authorizer = await api.agent.access.authorizer(api.token(req))
-    if not authorizer.agent_read(api.config.node_name):
+    if not await _reads_agent(api, req):
         raise PermissionDeniedError
     if not _wants_prometheus(req):
-        summary = api.agent.metrics.summary()
-        lists = {name: Rows(summary[name]) for name in ("Gauges", "Counters", "Samples")}
-        return api.json(req, summary | lists)
+        return _summary(api, req)
     if api.config.prometheus_retention_s <= 0:
         reason = "Prometheus is not enabled since its retention time is not positive"
         return text_response(415, reason)
     head = f"Content-Type: {PROMETHEUS_CONTENT_TYPE}\r\n".encode()
     return Response(200, api.agent.metrics.prometheus().encode("utf-8", "replace"), head)
+
+
+def _summary(api: HttpApi, req: ApiRequest) -> Response:
+    summary = api.agent.metrics.summary()
+    lists = {name: Rows(summary[name]) for name in ("Gauges", "Counters", "Samples")}
+    return api.json(req, summary | lists)
+
+
+async def metrics_stream(api: HttpApi, req: ApiRequest) -> Response:
+    """GET /v1/agent/metrics/stream: one document for each interval, while the token may read them."""
+
+    async def summaries() -> AsyncIterator[bytes]:
+        try:
+            while await _reads_agent(api, req):
+                response = await complete(_summary(api, req))
+                yield b"".join((response.body, *(response.chunks or ()), b"\n"))
+                await asyncio.sleep(INTERVAL_S)
+        except ProconsulError:  # the token was deleted, or the agent is too busy
+            return
+
+    if not await _reads_agent(api, req):
+        raise PermissionDeniedError
+    return Response(200, head=JSON_HEAD, stream=summaries())
+
+
+async def _reads_agent(api: HttpApi, req: ApiRequest) -> bool:
+    return (await api.agent.access.authorizer(api.token(req))).agent_read(api.config.node_name)
 
 
 def _wants_prometheus(req: ApiRequest) -> bool:
@@ -196,11 +219,7 @@ async def monitor(api: HttpApi, req: ApiRequest) -> Response:
 
     The stream ends when the client disconnects or its token may no longer read the log.
     """
-    token = api.token(req)
-
-    async def permitted() -> bool:
-        return (await api.agent.access.authorizer(token)).agent_read(api.config.node_name)
-
+    permitted = partial(_reads_agent, api, req)
     if not await permitted():
         raise PermissionDeniedError
     level = req.first("loglevel") or "INFO"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import logging
 import time
+from functools import partial
 from operator import attrgetter
 from typing import NamedTuple, TypeVar
 
@@ -20,6 +21,7 @@ from proconsul.domain.catalog import (
 )
 from proconsul.domain.definitions import (
     CheckDefinition,
+    CheckType,
     DefinitionError,
     ServiceDefinition,
     UnknownIdError,
@@ -42,6 +44,7 @@ from proconsul.interfaces.http.responses import JSON_HEAD
 from proconsul.net.http import Response
 from proconsul.rpc.filters import load_filter
 from proconsul.runtime.scheduler import run_steps
+from proconsul.util.goduration import format_duration_ns
 from proconsul.util.steps import map_rows
 
 log = logging.getLogger("proconsul.http")
@@ -54,14 +57,30 @@ async def services(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/services"""
     found = await api.agent.access.services(api.token(req))
     found = await _filtered(req, dict(found), NodeService)
-    return api.json(req, Rows(found, views.agent_service))
+    return api.json(req, Rows(found, partial(_service_view, api)))
 
 
 async def checks(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/checks"""
     found = dict(await api.agent.access.checks(api.token(req)))
     found = await _filtered(req, found, HealthCheck, lenient=True)
-    return api.json(req, Rows(found, json_view))
+    return api.json(req, Rows(found, partial(_check_view, api)))
+
+
+def _check_view(api: HttpApi, check: HealthCheck) -> dict[str, object]:
+    """Adds how the check runs, which only its agent knows."""
+    registrations = api.agent.registrations
+    spec = registrations.runner.spec(check.check_id)
+    how = spec.how if spec else CheckType()
+    return json_view(check) | {
+        "Interval": format_duration_ns(how.interval_ns) if how.interval_ns else "",
+        "Timeout": format_duration_ns(how.timeout_ns) if how.timeout_ns else "",
+        "ExposedPort": registrations.exposed.port(check.check_id),
+    }
+
+
+def _service_view(api: HttpApi, row: NodeService, content_hash: str = "") -> dict[str, object]:
+    return views.agent_service(row, content_hash) | {"Datacenter": api.config.datacenter}
 
 
 async def _filtered(
@@ -88,7 +107,7 @@ async def service(api: HttpApi, req: ApiRequest) -> Response:
         if hash_ != content_hash or left_s <= 0:
             break
         await api.agent.local.service_changed(req.rest, left_s)
-    view = views.agent_service(found, content_hash)
+    view = _service_view(api, found, content_hash)
     head = b"X-Consul-Contenthash: " + content_hash.encode() + b"\r\n"
     return api.json(req, view, head)
 
@@ -225,7 +244,7 @@ async def health_by_id(api: HttpApi, req: ApiRequest) -> Response:
     code, status = health.code, health.status
     if _wants_text(req):
         return _status_text(code, status)
-    return api.json(req, lists_as_rows(_health_view(health)), _reason_head(status), code)
+    return api.json(req, lists_as_rows(_health_view(api, health)), _reason_head(status), code)
 
 
 async def health_by_name(api: HttpApi, req: ApiRequest) -> Response:
@@ -240,7 +259,7 @@ async def health_by_name(api: HttpApi, req: ApiRequest) -> Response:
         *_, status, code = max(instances, key=attrgetter("code"))
     if _wants_text(req):
         return _status_text(code, status)
-    return api.json(req, Rows(instances, _health_view), _reason_head(status), code)
+    return api.json(req, Rows(instances, partial(_health_view, api)), _reason_head(status), code)
 
 
 async def _node_checks(api: HttpApi, req: ApiRequest) -> list[HealthCheck]:
@@ -267,10 +286,10 @@ def _health(api: HttpApi, found: NodeService, node_checks: list[HealthCheck]) ->
     return _Health(found, checks, status, code)
 
 
-def _health_view(health: _Health) -> dict[str, object]:
+def _health_view(api: HttpApi, health: _Health) -> dict[str, object]:
     return {
         "AggregatedStatus": health.status,
-        "Service": views.agent_service(health.service),
+        "Service": _service_view(api, health.service),
         "Checks": [views.agent_health_check(check) for check in health.checks],
     }
 

@@ -21,8 +21,12 @@ from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.json_body import Row, Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
+from proconsul.interfaces.http.unsupported import empty_list
 from proconsul.net.http import Response
 from proconsul.rpc import methods
+from proconsul.rpc.filters import load_filter
+from proconsul.runtime.scheduler import run_steps
+from proconsul.util import unsupported
 from proconsul.util.goquote import go_quote
 
 
@@ -58,8 +62,14 @@ def config(api: HttpApi, req: ApiRequest) -> HandlerResult:
     kind, slash, name = req.rest.partition("/")
     if req.request.method == "DELETE":
         return _delete(api, req, kind, name if slash else None)
+    if reason := unsupported.KINDS.get(kind):
+        if slash:
+            raise HttpError(
+                404, f"Config entry not found for {go_quote(kind)} / {go_quote(name)} - {reason}"
+            )
+        return empty_list(api, req)
     if not slash:
-        return _list(api, req, kind)
+        return _filtered(api, req, kind) if req.first("filter") else _list(api, req, kind)
 
     def render(out: ConfigEntryResponse) -> Response:
         if out.entry is None:
@@ -78,6 +88,16 @@ def _list(api: HttpApi, req: ApiRequest, kind: str) -> HandlerResult:
 
     request = ConfigEntryQuery(kind=kind, **query_options(req, api.config))
     return api.query(methods.CONFIG_ENTRY_LIST, request, render)
+
+
+async def _filtered(api: HttpApi, req: ApiRequest, kind: str) -> Response:
+    """The agent applies the filter, since a server of Consul 1.8 would ignore it."""
+    options = query_options(req, api.config)
+    wanted = await load_filter(options.pop("filter"), type(make(kind, "")))
+    method, request = methods.CONFIG_ENTRY_LIST, ConfigEntryQuery(kind=kind, **options)
+    out = await api.within_max_stale(method, request, await api.agent.rpc(method, request))
+    entries = await run_steps(wanted.select(list(out.entries)))
+    return api.json(req, Rows(entries, json_view), api.meta(out))
 
 
 async def _delete(api: HttpApi, req: ApiRequest, kind: str, name: str | None) -> Response:

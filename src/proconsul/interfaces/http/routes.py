@@ -25,6 +25,8 @@ from proconsul.interfaces.http import (
     session,
     txn,
     ui,
+    ui_mesh,
+    unsupported,
 )
 from proconsul.interfaces.http.acl import endpoints as acl
 from proconsul.interfaces.http.acl import legacy as acl_legacy
@@ -102,6 +104,7 @@ def routes() -> dict[str, Route]:
         ("/v1/agent/host", POINT, GET, agent.host),
         ("/v1/agent/members", ROWS, GET, agent.members),
         ("/v1/agent/metrics", ROWS, GET, agent.metrics),
+        ("/v1/agent/metrics/stream", ROWS, GET, agent.metrics_stream),
         ("/v1/agent/maintenance", WRITE, PUT, agent.maintenance),
         ("/v1/agent/reload", WRITE, PUT, agent.reload),
         ("/v1/agent/join/", EVERYBODY, PUT, agent.join),
@@ -183,6 +186,9 @@ def routes() -> dict[str, Route]:
         ("/v1/internal/ui/node/", ROWS, GET, ui.node),
         ("/v1/internal/ui/services", ROWS, GET, ui.services),
         ("/v1/internal/ui/gateway-services-nodes/", ROWS, GET, ui.gateway_services),
+        ("/v1/internal/ui/catalog-overview", ROWS, GET, ui_mesh.catalog_overview),
+        ("/v1/internal/ui/gateway-intentions/", ROWS, GET, ui_mesh.gateway_intentions),
+        ("/v1/internal/ui/service-topology/", ROWS, GET, ui_mesh.service_topology),
         ("/v1/health/node/", ROWS, GET, health.node),
         ("/v1/health/checks/", ROWS, GET, health.checks),
         ("/v1/health/state/", ROWS, GET, health.state),
@@ -213,6 +219,7 @@ def routes() -> dict[str, Route]:
         ("/v1/status/peers", POINT, GET, health.peers),
         ("/v1/txn", ROWS, PUT, txn.txn),
         ("/debug/pprof/", ROWS, GET, pprof.pprof),
+        *((pattern, POINT, ANY, handler) for pattern, handler in unsupported.handlers().items()),
     )
     return {entry[0]: Route(*entry) for entry in table}
 

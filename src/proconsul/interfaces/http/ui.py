@@ -47,7 +47,7 @@ EXTERNAL_SOURCE = "external-source"
 async def nodes(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/ui/nodes"""
     request = DCSpecificRequest(**query_options(req, api.config))
-    out = await _query(api, methods.INTERNAL_NODE_DUMP, request)
+    out = await query_any_server(api, methods.INTERNAL_NODE_DUMP, request)
     return api.json(req, Rows(out.dump or (), _node), api.meta(out))
 
 
@@ -55,7 +55,7 @@ async def node(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/ui/node/:node"""
     options = query_options(req, api.config)
     request = NodeSpecificRequest(node=req.required_rest("Missing node name"), **options)
-    out = await _query(api, methods.INTERNAL_NODE_INFO, request)
+    out = await query_any_server(api, methods.INTERNAL_NODE_INFO, request)
     if not out.dump:
         return Response(404)
     return api.json(req, lists_as_rows(_node(out.dump[0])), api.meta(out))
@@ -70,7 +70,7 @@ def _node(row: NodeInfo) -> dict[str, Any]:
 async def services(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/internal/ui/services"""
     request = ServiceDumpRequest(**query_options(req, api.config))
-    out = await _query(api, methods.INTERNAL_SERVICE_DUMP, request)
+    out = await query_any_server(api, methods.INTERNAL_SERVICE_DUMP, request)
     rows = await run_steps(_summarised(out.nodes or (), {}))
     return api.json(req, rows, api.meta(out))
 
@@ -99,17 +99,17 @@ async def gateway_services(api: HttpApi, req: ApiRequest) -> Response:
     request = ServiceSpecificRequest(
         service_name=req.required_rest("Missing gateway name"), **options
     )
-    out = await _query(api, methods.INTERNAL_GATEWAY_SERVICE_DUMP, request)
+    out = await query_any_server(api, methods.INTERNAL_GATEWAY_SERVICE_DUMP, request)
     rows = await run_steps(_behind_gateway(api, out.dump or (), request.datacenter))
     return api.json(req, rows, api.meta(out))
 
 
 def _behind_gateway(api: HttpApi, dump: Sequence[ServiceInfo], datacenter: str) -> Steps[Rows]:
-    summaries: dict[str, _Summary] = {}
+    summaries: dict[str, ServiceSummary] = {}
     instances: list[CheckServiceNode] = []
     for row in dump:
         if (behind := row.gateway_service) is not None:
-            summary = summaries.setdefault(behind.service.name, _Summary())
+            summary = summaries.setdefault(behind.service.name, ServiceSummary())
             summary.addresses.update(dict.fromkeys(_addresses(api, behind, datacenter)))
         if row.service is not None and row.node is not None:
             instances.append(
@@ -129,7 +129,10 @@ def _addresses(api: HttpApi, behind: GatewayService, datacenter: str) -> list[st
     return [f"{host}:{behind.port}" for host in hosts]
 
 
-async def _query(api: HttpApi, method: Method[QueryT, ResponseT], request: QueryT) -> ResponseT:
+async def query_any_server(
+    api: HttpApi, method: Method[QueryT, ResponseT], request: QueryT
+) -> ResponseT:
+    """Makes the call, and repeats it as a stale read if there is no leader."""
     try:
         return await api.agent.rpc(method, request)
     except ProconsulError as error:
@@ -138,7 +141,7 @@ async def _query(api: HttpApi, method: Method[QueryT, ResponseT], request: Query
         return await api.agent.rpc(method, replace(request, allow_stale=True))
 
 
-class _Summary(Struct):
+class ServiceSummary(Struct):
     """An overview of all instances of a service. Dictionaries without values serve as ordered sets."""
 
     kind: str = ""
@@ -180,13 +183,13 @@ class _Summary(Struct):
 
 
 def _summarised(
-    instances: Sequence[CheckServiceNode], summaries: dict[str, _Summary]
+    instances: Sequence[CheckServiceNode], summaries: dict[str, ServiceSummary]
 ) -> Steps[Rows]:
     """Adds instances to the summaries, and returns these by name."""
     for instance in instances:
         name = instance.service.service
         if name not in summaries:
-            summaries[name] = _Summary()
+            summaries[name] = ServiceSummary()
         summaries[name].add(instance)
         yield
     return Rows(sorted(summaries), lambda name: summaries[name].view(name))

@@ -13,6 +13,7 @@ from typing import Any
 
 import grpc
 import grpc.aio
+from typing_extensions import override
 
 from proconsul.interfaces.xds.ports import GrpcPorts, PemPair
 from proconsul.interfaces.xds.stream import ResourceWatch, SharedStreamState, XdsStream
@@ -21,8 +22,14 @@ from proconsul.runtime.clients import BUSY
 from proconsul.util import defaults
 from proconsul.util.defaults import GRPC_PORT
 from proconsul.util.errors import ProconsulError
+from proconsul.util.unsupported import DATAPLANE, PEERING, RESOURCE_API
 
 SERVICE = "envoy.service.discovery.v3.AggregatedDiscoveryService"
+_MISSING = {
+    "/hashicorp.consul.internal.peer": PEERING,
+    "/hashicorp.consul.resource.": RESOURCE_API,
+    "/hashicorp.consul.": DATAPLANE,
+}
 HANDSHAKE_S = 10.0
 IDLE_S = 60.0
 """A connection without a stream is closed after this time. An Envoy always has a stream."""
@@ -44,6 +51,25 @@ class XdsConfig:
     keepalive_timeout_s: float = defaults.GRPC_KEEPALIVE_TIMEOUT_S
     stop_grace_s: float = 0.2
     """How long `stop` waits for streams to finish. Envoy keeps its configuration and reconnects."""
+
+
+class _Methods(grpc.GenericRpcHandler):
+    """Finds the only method, and tells the callers of Consul's other services what is missing."""
+
+    def __init__(self, delta: Any) -> None:
+        self._delta = delta
+
+    @override
+    def service(self, handler_call_details: Any) -> Any:
+        method = handler_call_details.method
+        if method == f"/{SERVICE}/DeltaAggregatedResources":
+            return self._delta
+        reason = next((text for prefix, text in _MISSING.items() if method.startswith(prefix)), "")
+
+        async def refuse(_requests: Any, context: Any) -> None:
+            await context.abort(grpc.StatusCode.UNIMPLEMENTED, reason)
+
+        return grpc.stream_stream_rpc_method_handler(refuse) if reason else None
 
 
 class XdsServer:
@@ -106,7 +132,7 @@ class XdsServer:
             request_deserializer=None,  # by `decode_request`
             response_serializer=None,  # streams write bytes
         )
-        return grpc.method_handlers_generic_handler(SERVICE, {"DeltaAggregatedResources": handler})
+        return _Methods(handler)
 
     def _options(self) -> list[tuple[str, int]]:
         config = self._config

@@ -23,6 +23,7 @@ _ANY_ADDRESSES = frozenset({"0.0.0.0", "::", "[::]"})
 def prepared_service(service: c.NodeService) -> c.NodeService:
     """Returns the service with its defaults. Raises `RequestError`. The state checks metadata and weights."""
     refuse(excess_in_service(service))
+    service = service.with_default_port()
     if problems := check_service(service):
         raise RequestError(multierror(problems))
     if not service.id and service.service:

@@ -1,0 +1,38 @@
+"""The commands of features that proconsul lacks. Their lists are empty, and all others name the feature."""
+
+from __future__ import annotations
+
+from proconsul.cli.command import err, out
+from proconsul.util.unsupported import NAMESPACES, PARTITIONS, PEERING, RESOURCE_API, enterprise
+
+_REASONS = {
+    "peering": PEERING,
+    "services export": PEERING,
+    "services exported-services": PEERING,
+    "services imported-services": PEERING,
+    "resource": RESOURCE_API,
+    "namespace": NAMESPACES,
+    "partition": PARTITIONS,
+    "license": enterprise("Licenses"),
+    "operator area": enterprise("Network areas"),
+    "operator utilization": enterprise("Utilization reports"),
+    "snapshot agent": enterprise("Snapshot agents"),
+}
+_LISTS = (
+    "peering list ", "services exported-services ", "services imported-services ", "namespace list ",
+    "partition list ", "operator area list ", "resource list ",
+)  # fmt: skip
+
+
+def run_unsupported(args: list[str]) -> int | None:
+    """Returns the exit status if the command line is about a missing feature, and otherwise None."""
+    line = " ".join(args) + " "
+    reason = next((text for name, text in _REASONS.items() if line.startswith(f"{name} ")), None)
+    if reason is None:
+        return None
+    err(reason)
+    if not line.startswith(_LISTS):
+        return 1
+    if "-format json " in line.replace("=", " "):
+        out("[]")
+    return 0
