@@ -72,6 +72,7 @@ DIVERGENCES = {
     r'"PrivateKey": "x"': r"private key cannot be read",
     r'"Session": "x"': r"invalid session",
     r"\$\{bad": r"Bad format",
+    r"/v1/txn": r"too many operations \(129 > 128\)",
     r"agent/join/": r"Failed to",
     # Later versions read a body here (`BootstrapSecret`), and refuse one that they cannot read
     r"/acl/bootstrap": r"ours 400|Request decoding failed",

@@ -16,6 +16,8 @@ from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, read
 
 from proconsul.cli.main import main
 
+pytestmark = needs_consul
+
 PORTS = [{"Name": "admin", "Port": 90}, {"Name": "http", "Port": 80, "Default": True}]
 FAR = {"Node": "far", "Address": "10.0.0.1"}
 Cli = Callable[..., str]
@@ -167,7 +169,6 @@ def test_missing_features_are_named(agent: AgentProcess, cli: Cli) -> None:
             call(b"", timeout=60, wait_for_ready=True)
 
 
-@needs_consul
 def test_what_a_server_of_consul_cannot_store_is_refused(agents: Agents) -> None:
     leader = ready(agents.server(OURS, "ours"))
     consul = agents.client(THEIRS, "theirs", leader, server=True)
@@ -177,3 +178,21 @@ def test_what_a_server_of_consul_cannot_store_is_refused(agents: Agents) -> None
     leader.put("/v1/catalog/register", FAR | {"Service": {"Service": "web", "Ports": []}})
     leader.put("/v1/txn", [{"KV": {"Verb": verb, "Key": "a"}} for verb in ("get-or-empty", "set")])
     until(lambda: consul.get("/v1/kv/a?stale"))
+
+
+def test_nothing_is_sent_to_a_leader_of_consul_that_it_would_drop(agents: Agents) -> None:
+    leader = agents.server(THEIRS, "leader")
+    body = FAR | {"Service": {"Service": "web", "Ports": PORTS}}
+    for ours in (
+        agents.client(OURS, "client", leader),
+        agents.client(OURS, "follower", leader, server=True),
+    ):
+        assert b"cannot store" in ready(ours).request("PUT", "/v1/catalog/register", body)[2]
+
+
+def test_consul_is_not_added_to_raft_while_a_later_field_is_in_use(agents: Agents) -> None:
+    leader = ready(agents.server(OURS, "first"))
+    leader.put("/v1/catalog/register", FAR | {"Service": {"Service": "web", "Ports": PORTS}})
+    agents.client(THEIRS, "late", leader, server=True)
+    until(lambda: "cannot store Ports" in leader.log())
+    assert len(leader.get("/v1/operator/raft/configuration")["Servers"]) == 1

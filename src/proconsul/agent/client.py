@@ -225,6 +225,8 @@ class ClientCore:
     async def _call(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
         self.metrics.incr("consul.client.rpc", 1)
         self.limit.admit()
+        if not method.is_read:
+            self.router.check_write(self.config.identity.datacenter, request)
         body = encode(request)
         loop = asyncio.get_running_loop()
         give_up = loop.time() + self.config.rpc_hold_s

@@ -40,7 +40,7 @@ def _find(tree: Any, key: str) -> Iterator[Any]:
 
 def _upstreams(dump: Any) -> tuple[dict[str, Any], dict[str, Any]]:
     """Returns the listeners of explicit upstreams by ID, and the chains of a transparent proxy by address."""
-    by_id, by_ip = {}, {}
+    by_id, by_ip = dict[str, Any](), dict[str, Any]()
     for state in _find(dump, "active_state"):
         listener = state["listener"]
         name = listener["name"].removeprefix("prepared_query:").partition(":")[0]

@@ -17,6 +17,11 @@ def may_vote(server: ServerMeta) -> bool:
     return server.is_proconsul or server.build.rpartition(".")[0] in _VOTING_VERSIONS
 
 
+def drops_later_fields(server: ServerMeta) -> bool:
+    """Returns True for the versions of Consul that we share a quorum with, which lack today's fields."""
+    return not server.is_proconsul and may_vote(server)
+
+
 def explain_no_vote(server: ServerMeta) -> str:
     """Returns the log message about a server that may not vote."""
     return (

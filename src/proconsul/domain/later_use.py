@@ -8,8 +8,24 @@ from typing import Any, get_args
 
 from msgspec import Struct
 
+from proconsul.domain.federation import FederationStateRequest
 from proconsul.domain.fields import Field, Tag, declared_fields
 from proconsul.util.unsupported import asks_nothing
+
+
+def unstorable(request: Any, datacenter: str) -> str | None:
+    """Returns the error for a write if `datacenter` has a server of Consul 1.8, or None if that is harmless.
+
+    Federation states are copies of registrations, of which other datacenters need only addresses and health.
+    """
+    if isinstance(request, FederationStateRequest) or not (
+        path := next(later_fields_in(request), "")
+    ):
+        return None
+    return (
+        f"{datacenter} has a server of Consul 1.8, which cannot store {path}: "
+        "remove the setting, or replace that server with proconsul"
+    )
 
 
 def later_fields_in(value: Any) -> Iterator[str]:

@@ -167,7 +167,10 @@ class Forwarder:
         metrics: Metrics,
         rng: Rng,
         token_watches: TokenWatches | None = None,
+        check_write: Callable[[str, Any], None] = lambda _datacenter, _request: None,
     ) -> None:
+        """`check_write(datacenter, request)` raises if a write must not be sent to the servers there."""
+        self._check_write = check_write
         self._token_watches = token_watches or TokenWatches(server.resolve_token_later)
         self._config, self._server, self._table = config, server, table
         self.primary_datacenter = config.primary_datacenter
@@ -301,6 +304,8 @@ class Forwarder:
         self, method: Method[RequestT, ResponseT], datacenter: str, request: RequestT
     ) -> ResponseT:
         """Sends the request to a server of `datacenter`, regardless of the method's route."""
+        if not method.is_read:
+            self._check_write(datacenter, request)
         request = self._without_local_token(request)
         response = await self._cross_dc.send(method, datacenter, request, encode(request))
         return await decode_response(method, response)
@@ -455,6 +460,9 @@ class Forwarder:
         source: tuple[str, int] | None,
     ) -> Awaitable[bytes]:
         """Returns the response to `send(body)`. Equal reads that do not block share a request."""
+        if not method.is_read:
+            datacenter = getattr(request, method.datacenter_field) or self._config.datacenter
+            self._check_write(datacenter, request)
         if getattr(request, "min_query_index", 0):
             return self._blocking(send, body, source) if client.get() else send(body)
         if method.is_random or not method.is_read:

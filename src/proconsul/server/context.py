@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from proconsul.cluster.rate import Signal
 from proconsul.domain.commands import check_command
 from proconsul.domain.errors import DomainError
-from proconsul.domain.later_use import later_fields_in
+from proconsul.domain.later_use import unstorable
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
 from proconsul.domain.system_metadata import Record
 from proconsul.raft.errors import ApplyTimeout
@@ -184,11 +184,8 @@ class ServerContext:
 
         With `may_ignore`, servers that do not know this type of command skip it.
         """
-        if (path := next(later_fields_in(request), "")) and self.has_consul_servers():
-            raise StateError(
-                f"{self.datacenter} has a server of Consul 1.8, which cannot store {path}: "
-                "remove the setting, or replace that server with proconsul"
-            )
+        if (problem := unstorable(request, self.datacenter)) and self.has_consul_servers():
+            raise StateError(problem)
         data = encode_command(type_, request)
         if may_ignore:
             data = bytes((type_ | IGNORE_UNKNOWN_TYPE_FLAG,)) + data[1:]

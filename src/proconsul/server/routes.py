@@ -32,6 +32,7 @@ class ServerRoutes:
         self._context, self._raft, self._readiness = context, raft, readiness
         self._router, self._gossip = network.router, network.gossip
         self.send = network.connections.rpc
+        self.check_write = network.router.check_write
         self.is_leaving = False
         self.outages = Outages(
             scope, self.servers, network.connections.is_responsive, self._answers_again

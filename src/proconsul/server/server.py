@@ -161,6 +161,7 @@ class Server:
             self.metrics,
             self.context.rng,
             self.acl.watches,
+            self.routes.check_write,
         )
 
     def _leader_routines(self) -> LeaderRoutines:

@@ -149,7 +149,7 @@ def test_service_registration_in_snake_case() -> None:
     assert answer.body == (
         b'{"a":{"ID":"a","Service":"a","Tags":[],"Meta":{},"Port":80,"Address":"",'
         b'"TaggedAddresses":{"wan":{"Address":"1.2.3.4","Port":5}},'
-        b'"Weights":{"Passing":1,"Warning":1},"EnableTagOverride":true}}'
+        b'"Weights":{"Passing":1,"Warning":1},"EnableTagOverride":true,"Datacenter":"dc1"}}'
     )
 
 
