@@ -219,7 +219,7 @@ def ixn(source: str, to: str, action: str = "allow", **more: Any) -> dict[str, A
 INTENTIONS: tuple[Any, ...] = (
     ixn("web", "db"), ixn("*", "db", "deny", Description="<all>"), ixn("web", "*"),
     ixn("*", "*", "deny", Meta={"b": "2", "a": "1"}), ixn("a", "b", SourceNS="default"),
-    ixn("c", "d", SourceNS="x", DefaultAddr="1.2.3.4", DefaultPort=99, Hash="x", CreatedAt="y"),
+    ixn("c", "d", DefaultAddr="1.2.3.4", DefaultPort=99, Hash="x", CreatedAt="y"),
     ixn("web", "db"), ixn("*", "db", ID="5"), {}, ixn("w*", "*b"), ixn("a", "b", "maybe"),
     ixn("a", "b", SourceType="x"), ixn("a", "b", SourceNS="*", DestinationNS="d*"), "", "{", "null",
     ixn("a", "b", Bogus=1), {"SourceName": 5}, ixn("a", "b", Hash=5), ixn("q", "r", Description="x" * 513),

@@ -169,13 +169,17 @@ def test_missing_features_are_named(agent: AgentProcess, cli: Cli) -> None:
             call(b"", timeout=60, wait_for_ready=True)
 
 
-def test_what_a_server_of_consul_cannot_store_is_refused(agents: Agents) -> None:
+def test_what_a_server_of_consul_cannot_store_is_refused(
+    agents: Agents, agent: AgentProcess
+) -> None:
     leader = ready(agents.server(OURS, "ours"))
     consul = agents.client(THEIRS, "theirs", leader, server=True)
     until(lambda: len(leader.get("/v1/operator/raft/configuration")["Servers"]) == 2)
     body = FAR | {"Service": {"Service": "web", "Ports": PORTS}}
     assert b"cannot store Service.Ports" in leader.request("PUT", "/v1/catalog/register", body)[2]
     leader.put("/v1/catalog/register", FAR | {"Service": {"Service": "web", "Ports": []}})
+    snapshot = agent.request("GET", "/v1/snapshot")[2]
+    assert b"the snapshot has Ports" in leader.request("PUT", "/v1/snapshot", snapshot)[2]
     leader.put("/v1/txn", [{"KV": {"Verb": verb, "Key": "a"}} for verb in ("get-or-empty", "set")])
     until(lambda: consul.get("/v1/kv/a?stale"))
 

@@ -41,6 +41,8 @@ KINDS = {
 _TENANCY = {
     "namespace": NAMESPACES,
     "destinationnamespace": NAMESPACES,
+    "sourcens": NAMESPACES,
+    "destinationns": NAMESPACES,
     "partition": PARTITIONS,
     "sourcepartition": PARTITIONS,
     "destinationpartition": PARTITIONS,
@@ -76,7 +78,10 @@ def asks_nothing(key: str, value: object) -> bool:
 
 def names_other_tenant(key: str, value: object) -> bool:
     """Returns True if a field names a namespace or a partition that does not exist."""
-    return key.lower().replace("_", "") in _TENANCY and value not in (None, "", "default")
+    name = key.lower().replace("_", "")
+    if name not in _TENANCY or value in (None, "", "default"):
+        return False
+    return not (name.endswith("ns") and "*" in str(value))  # intentions validate their wildcards
 
 
 def _is_empty(value: object) -> bool:

@@ -33,6 +33,7 @@ def test_the_default_namespace_and_partition_are_dropped_at_any_depth() -> None:
         ("kv/a?ns=*", "", "namespaces"),
         ("kv/a?peer=default", "", "cluster peering"),
         ("agent/leave?partition=a", "", "partitions"),
+        ("connect/intentions/a", {"SourceNS": "a"}, "namespaces"),
         ("session/create", {"Namespace": "a"}, "namespaces"),
         ("txn", [{"KV": {"Verb": "set", "Key": "a", "Namespace": "a"}}], "namespaces"),
         ("catalog/register", {"Node": "a", "PeerName": "a"}, "cluster peering"),

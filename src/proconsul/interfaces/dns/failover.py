@@ -39,7 +39,9 @@ async def nearest_instances(
     failures: list[str] = []
 
     def has_healthy(rows: list[CheckServiceNode] | None) -> bool:
-        return any(is_healthy(row, only_passing=only_passing) for row in rows or ())
+        port = local[0].port
+        offering = (row for row in rows or () if not port or row.service.named_port(port))
+        return any(is_healthy(row, only_passing=only_passing) for row in offering)
 
     async def fetch(datacenter: str) -> Instances | None:
         lookup = replace(local[0], datacenter=datacenter, may_fail_over=False)

@@ -8,13 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import Any
 
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
 from proconsul.cluster.versions import drops_later_fields
 from proconsul.domain.config_entries.kinds import SERVICE_INTENTIONS
-from proconsul.domain.later_use import later_fields_in
 from proconsul.gossip.core.serf import Member
 from proconsul.gossip.pool import GossipPool
 from proconsul.raft.node import RaftNode
@@ -22,8 +20,8 @@ from proconsul.runtime.scheduler import run_steps
 from proconsul.server.catalog import reconcile
 from proconsul.server.config import ServerConfig
 from proconsul.state.store import Store
+from proconsul.state.usage import later_field_in_use
 from proconsul.util.address import host_port
-from proconsul.util.steps import Steps
 
 log = logging.getLogger("proconsul.server")
 
@@ -57,7 +55,11 @@ class RaftMembers:
             )
             return False
         is_new = all(peer.id != meta.id for peer in self._raft.configuration()[0].servers)
-        if is_new and drops_later_fields(meta) and (path := await run_steps(_later_field(store))):
+        if (
+            is_new
+            and drops_later_fields(meta)
+            and (path := await run_steps(later_field_in_use(store.tables)))
+        ):
             log.error(
                 "Server %s runs Consul, which cannot store %s. It is not added to Raft. "
                 "Remove that setting, or replace the server with proconsul",
@@ -168,20 +170,3 @@ class RaftMembers:
         if is_known and reconcile.live_owner(server_id, self._lan.members()) is None:
             log.info("removing server by ID: id=%s", server_id)
             await self._raft.remove_server(server_id, self._deadline())
-
-
-def _later_field(store: Store) -> Steps[str]:
-    """Returns a field in use that Consul 1.8 lacks, with the type of its row, or ""."""
-    t = store.tables
-    tables: list[dict[Any, Any]] = [
-        t.config_entries,
-        *t.rows.values(),
-        *t.services.values(),
-        *t.checks.values(),
-    ]
-    for table in tables:
-        for row in list(table.values()):
-            if path := next(later_fields_in(row), ""):
-                return f"{path} of a {type(row).__name__}"
-            yield
-    return ""

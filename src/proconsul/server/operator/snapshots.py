@@ -28,7 +28,10 @@ from proconsul.runtime.workers import load
 from proconsul.server.config_entries.intentions import refuse_beside_consul
 from proconsul.state.errors import FsmError
 from proconsul.state.restore import config_entry_kinds, record_types
+from proconsul.state.restore import load as load_state
+from proconsul.state.usage import later_field_in_use
 from proconsul.util.errors import ProconsulError
+from proconsul.util.steps import run_to_completion
 from proconsul.wire.raft import SNAPSHOT_VERSION
 
 if TYPE_CHECKING:
@@ -196,7 +199,7 @@ class Snapshots:
             raise failure
 
     async def _check_for_consul(self, state: BinaryIO) -> None:
-        """Refuses a snapshot with service-intentions or records, which Consul could not restore."""
+        """Refuses a snapshot with later kinds, later fields or records, which Consul could not restore."""
 
         def chunks() -> Iterator[bytes]:
             state.seek(0)
@@ -204,14 +207,17 @@ class Snapshots:
 
         try:
             kinds = await asyncio.to_thread(config_entry_kinds, chunks())
+            field = await asyncio.to_thread(
+                lambda: run_to_completion(later_field_in_use(load_state(chunks())[0]))
+            )
         except FsmError as error:
             raise _failed(f"failed to restore snapshot: {error}") from error
         for kind in kinds:
             refuse_beside_consul(self._context, kind)
-        if MessageType.SYSTEM_METADATA in await asyncio.to_thread(record_types, chunks()):
+        if field or MessageType.SYSTEM_METADATA in await asyncio.to_thread(record_types, chunks()):
             raise _failed(
-                "the snapshot has system metadata, which the Consul servers of this datacenter cannot "
-                "restore: replace them with proconsul first"
+                f"the snapshot has {field or 'system metadata'}, which the Consul servers of this "
+                "datacenter cannot restore: replace them with proconsul first"
             )
 
     async def _replace(

@@ -100,11 +100,11 @@ def with_intention() -> tuple[Any, FakeAgent, ixn.Intention]:
 
 def test_intentions() -> None:
     api, agent, _ = with_intention()
-    body = json.dumps({"SourceName": "a", "SourceNS": "n", "Hash": "x", "CreatedAt": "y"})
+    body = json.dumps({"SourceName": "a", "SourceNS": "*", "Hash": "x", "CreatedAt": "y"})
     answer = asyncio.run(ask(api, "POST", IXN, body))
     assert json.loads(answer.body) == {"ID": "i"}
     request = agent.calls[-1][1]
-    assert (request.op, request.intention.source_namespace) == ("create", "n")
+    assert (request.op, request.intention.source_namespace) == ("create", "*")
     put(api, f"{IXN}/i", "{}")
     assert (agent.calls[-1][1].op, agent.calls[-1][1].intention.id) == ("update", "i")
     assert asyncio.run(ask(api, "DELETE", f"{IXN}/i")).body == b"true"
