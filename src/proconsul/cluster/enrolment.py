@@ -76,22 +76,31 @@ async def enrol(
     request = RedeemRequest(line.secret, applicant)
     failures = dict.fromkeys(_contacts(line, via), _EXPLANATIONS[TimeoutError])
     outcome: asyncio.Future[Enrolment] = asyncio.get_running_loop().create_future()
+    may_be_used, in_flight = False, 0
+    refusals: list[EnrolmentRefusedError] = []
 
-    may_be_used = False
+    async def redeem(contact: _Contact, roots: tuple[str, ...]) -> None:
+        nonlocal may_be_used, in_flight
+        may_be_used, in_flight = True, in_flight + 1
+        try:
+            enrolment = await _redeem(contact, roots, request)
+            if not outcome.done():
+                outcome.set_result(enrolment)
+        except EnrolmentRefusedError as error:
+            refusals.append(error)
+        finally:
+            # The caller discards its key after a refusal, so no other attempt may still enrol that key.
+            in_flight -= 1
+            if refusals and not in_flight and not outcome.done():
+                outcome.set_exception(refusals[0])
 
     async def keep_trying(contact: _Contact, delay_s: float) -> None:
-        nonlocal may_be_used
         await asyncio.sleep(delay_s)
-        while not outcome.done():
+        while not outcome.done() and not refusals:
             try:
                 roots = await _fetch_roots(contact, line.pins)
-                may_be_used = True
-                enrolment = await _redeem(contact, roots, request)
-                if not outcome.done():
-                    outcome.set_result(enrolment)
-            except EnrolmentRefusedError as error:
-                if not outcome.done():
-                    outcome.set_exception(error)
+                if not refusals:
+                    await redeem(contact, roots)
             except (ProconsulError, TimeoutError, ValueError) as error:
                 failures[contact] = _EXPLANATIONS.get(type(error), str(error))
                 await asyncio.sleep(RETRY_S * random.uniform(0.5, 1.5))
@@ -101,6 +110,8 @@ async def enrol(
             _ = scope.spawn("contact", keep_trying(contact, position * STAGGER_S))
         with suppress(TimeoutError):
             return await asyncio.wait_for(outcome, timeout_s)
+    if refusals:
+        raise ProconsulError(str(refusals[0]))
     lines = [f"  {host_port(to.address)} ({to.name}): {why}\n" for to, why in failures.items()]
     raise (ProconsulError if may_be_used else NoServerReachedError)(
         f"no server has enrolled this machine:\n{''.join(lines)}"
