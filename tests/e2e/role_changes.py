@@ -86,8 +86,8 @@ class CallingMesh(Mesh):
             settles(has_new_leaf)
 
     @contextlib.contextmanager
-    def losing_no_call(self, routes: list[Route]) -> Iterator[None]:
-        """Calls on every route during the block, on new connections and on one that stays open."""
+    def losing_no_call(self, routes: list[Route], *, holding: bool = True) -> Iterator[None]:
+        """Calls on every route in the block, on new connections and with `holding` on one that stays open."""
         stop, lost, counter = threading.Event(), list[str](), itertools.count()
 
         def keep_calling(caller: Instance, called: str) -> None:
@@ -100,8 +100,9 @@ class CallingMesh(Mesh):
                         caller.call(called)
                     except OSError as error:
                         lost.append(f"{time.strftime('%T')} {caller.id} to {called}: {error!r}")
-                    held.request("GET", "/")
-                    assert json.load(held.getresponse())["name"] == called
+                    if holding:
+                        held.request("GET", "/")
+                        assert json.load(held.getresponse())["name"] == called
 
         with ThreadPoolExecutor(len(routes)) as pool:
             callers = [pool.submit(keep_calling, *route) for route in routes]

@@ -46,6 +46,8 @@ def mesh(worlds: Worlds) -> Iterator[CallingMesh]:
         managed_ca=True,
     )
     with worlds(spec) as world:
+        assert isinstance(world.network, NetnsNetwork)
+        world.network.close_firewall()
         proof.ready(world, 120)
         mesh = CallingMesh(world)
         mesh.start(*ALL)
@@ -166,6 +168,8 @@ def test_removing_the_lost_primary_ends_the_wait_for_it(worlds: Worlds) -> None:
             for host in hosts_of(world, "dc1"):
                 world.kill_host(host)
             promote(world, "dc2", "-force")
+        # A removal closes open connections on purpose.
+        with mesh.losing_no_call(mesh.routes("dc2", "dc3"), holding=False):
             words = ("federation", "remove", f"-token={acl.master}", "dc1")
             status, output = command(world, world.host("dc2-g1"), *words)
             assert status == 0, output
