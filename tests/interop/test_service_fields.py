@@ -25,8 +25,11 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="uses 127.0.0.0/
 CONSTRAINED = {
     "kind": "connect-proxy", "destination_type": "service", "mode": "local", "protocol": "http",
     "path": "/path", "local_bind_address": "127.0.0.1", "destination_namespace": "default",
+    "type": "file",
 }  # fmt: skip
 """Values for the fields that validation restricts."""
+EXCLUSIVE = {"local_bind_socket_path", "local_bind_socket_mode", "json_format"}
+"""These cannot be set together with `local_bind_port` and `text_format`."""
 FIELDS = [
     field for field in untagged(NodeService, Tag.NO_CONFIG) if field.name not in ("id", "connect")
 ]
@@ -49,7 +52,11 @@ def sample(type_: Any, name: str, key: str = "encode_name") -> Any:
 
 
 def samples(fields: list[Field], key: str = "encode_name") -> dict[str, Any]:
-    return {getattr(field, key): sample(field.type, field.name, key) for field in fields}
+    return {
+        getattr(field, key): sample(field.type, field.name, key)
+        for field in fields
+        if field.name not in EXCLUSIVE
+    }
 
 
 BODY = samples(FIELDS)

@@ -17,7 +17,11 @@ from proconsul.agent.proxies.source import ProxySource
 from proconsul.domain import catalog as c
 from proconsul.domain.acl.authorizer import EVERYTHING
 from proconsul.domain.acl.requests import ACLTokenResponse
-from proconsul.domain.config_entries.messages import IndexedConfigEntries, ServiceConfigResponse
+from proconsul.domain.config_entries.messages import (
+    ConfigEntryResponse,
+    IndexedConfigEntries,
+    ServiceConfigResponse,
+)
 from proconsul.domain.connect import IndexedCARoots, IssuedCert
 from proconsul.domain.discovery_chain import types as chains
 from proconsul.domain.discovery_chain.compile import compile_chain
@@ -62,6 +66,7 @@ class Servers:
             methods.FEDERATION_STATE_LIST_MESH_GATEWAYS, c.DatacenterIndexedCheckServiceNodes()
         )
         self.set(methods.INTERNAL_SERVICE_DUMP, c.ServiceDump())
+        self.set(f"{methods.CONFIG_ENTRY_GET} mesh", ConfigEntryResponse())
         self.set(methods.CONFIG_ENTRY_LIST, IndexedConfigEntries())
         self.set(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, ServiceConfigResponse())
         self.set(methods.INTENTION_MATCH, IndexedIntentionMatches(matches=[[]]))

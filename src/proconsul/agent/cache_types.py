@@ -63,7 +63,7 @@ def _may_read_intentions(authorizer: Authorizer, request: Any) -> bool:
 _IN_DATACENTER = ("node_meta_filters", "filter")
 _OF_SERVICE = (
     "node_meta_filters", "service_name", "service_tag", "service_tags", "service_address",
-    "tag_filter", "connect", "filter", "ingress", "with_failover",
+    "tag_filter", "connect", "filter", "ingress", "with_failover", "merge_central_config",
 )  # fmt: skip
 
 CA_ROOTS = CacheType(

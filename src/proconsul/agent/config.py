@@ -13,6 +13,7 @@ from proconsul.agent.cache import CacheOptions
 from proconsul.agent.checks.probes import AgentTls, GrpcProbe
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.pools import GossipSettings
+from proconsul.domain.catalog import Locality
 from proconsul.util import defaults
 from proconsul.util.section import Section
 
@@ -28,6 +29,7 @@ class AgentSettings(Section, frozen=True):
     """The node's LAN address in the catalog."""
     tagged_addresses: Mapping[str, str] = field(default_factory=dict)
     node_meta: Mapping[str, str] = field(default_factory=dict)
+    locality: Locality | None = None
     data_dir: Path | None = None
     grpc_port: int = -1
     grpc_tls_port: int = -1

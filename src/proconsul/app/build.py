@@ -16,6 +16,7 @@ from proconsul.app.gossip import lan_settings, wan_settings
 from proconsul.cluster.identity import Identity
 from proconsul.config.model import AgentConfig
 from proconsul.config.tls import openssl_ciphers
+from proconsul.domain.catalog import Locality
 from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
 from proconsul.domain.json_decode import decode_service_definition, decode_struct
 from proconsul.domain.operator import AutopilotConfig
@@ -177,6 +178,7 @@ def agent_settings(config: AgentConfig) -> AgentSettings:
         address=config.addresses.advertise,
         tagged_addresses=config.addresses.tagged,
         node_meta={"consul-network-segment": "", **config.node_meta},
+        locality=Locality(**config.locality) if any(config.locality.values()) else None,
         data_dir=data_dir(config),
         grpc_port=config.ports.grpc,
         grpc_tls_port=_grpc_tls_port(config),

@@ -346,6 +346,7 @@ class AgentConfig(Section, frozen=True, kw_only=True):
     node_id: str
     """The configured ID. If it is empty, `config.node_id.resolve_node_id` returns the saved one."""
     node_meta: Mapping[str, str]
+    locality: Mapping[str, str]
     data_dir: str
     """Empty only in dev mode."""
     dev_mode: bool

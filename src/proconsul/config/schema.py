@@ -300,7 +300,8 @@ ROOT: dict[str, Spec] = {
         "recursors primary_gateways retry_join retry_join_wan serf_lan_allowed_cidrs"
         " serf_wan_allowed_cidrs start_join start_join_wan experiments",
     ),
-    **_keys(ValueKind.STR_MAP, "node_meta tagged_addresses cloud locality"),
+    **_keys(ValueKind.STR_MAP, "node_meta tagged_addresses cloud"),
+    "locality": _keys(_S, "region zone"),
     # These blocks may be repeated, which Consul refuses
     "check": ListOf(CHECK),
     "checks": ListOf(CHECK),

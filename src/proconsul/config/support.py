@@ -54,7 +54,6 @@ WITHOUT_EFFECT: dict[str, str] = {
     "autopilot.upgrade_version_tag": _UPGRADES,
     "dns_config.prefer_namespace": "a feature of Consul Enterprise: there are no namespaces",
     "acl.tokens.managed_service_provider": "a feature of Consul Enterprise: the tokens are not known",
-    "locality": "instances nearby are not preferred by region and zone",
     "xds": "proxies get every change at once",
     "server_rejoin_age_max": "a server rejoins however long it was away",
     "advertise_reconnect_timeout": "servers forget this agent after their own reconnect_timeout",

@@ -12,6 +12,7 @@ from msgspec import UNSET, UnsetType, field
 from msgspec.structs import replace
 from typing_extensions import override
 
+from proconsul.domain.access_logs import AccessLogs
 from proconsul.domain.base import GoStruct, Int64, Uint64
 from proconsul.domain.fields import RAFT_INDEXES, Field, Tag, untagged, with_fields
 from proconsul.domain.json_view import DurationString
@@ -40,6 +41,8 @@ TERMINATING_GATEWAY = "terminating-gateway"
 INGRESS_GATEWAY = "ingress-gateway"
 GATEWAY_KINDS = frozenset({MESH_GATEWAY, TERMINATING_GATEWAY, INGRESS_GATEWAY})
 
+_LATER = Tag.OMIT_EMPTY | Tag.AFTER_CONSUL_1_8
+
 
 def is_reserved_check(check_id: str, service_id: str) -> bool:
     """Returns True if a check's ID is reserved for the node, or for another service than `service_id`."""
@@ -47,6 +50,15 @@ def is_reserved_check(check_id: str, service_id: str) -> bool:
     if name.startswith(SERVICE_MAINTENANCE_PREFIX):
         return name != go_lower(f"{SERVICE_MAINTENANCE_PREFIX}{service_id}")
     return name in {SERF_CHECK_ID.lower(), NODE_MAINTENANCE}
+
+
+class Locality(GoStruct, frozen=True, gc=False):
+    """Where a node or an instance runs. As in Consul's community edition, it does not affect routing."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
+    region: str = ""
+    zone: str = ""
 
 
 class Node(GoStruct, frozen=True, gc=False):
@@ -60,6 +72,7 @@ class Node(GoStruct, frozen=True, gc=False):
     meta: dict[str, str] | None = None
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
+    locality: Annotated[Locality | UnsetType | None, _LATER] = UNSET
 
     def best_address(self, *, wan: bool) -> str:
         """Returns the node's address. With `wan`, it is the one for other datacenters."""
@@ -114,6 +127,9 @@ class Upstream(GoStruct, frozen=True, gc=False):
     config: Annotated[dict[str, Any] | None, Tag.NO_FILTER] = None
     mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
     ingress_hosts: Annotated[list[str] | None, Tag.NO_JSON | Tag.NO_CONFIG | Tag.NO_FILTER] = None
+    local_bind_socket_path: Annotated[str | UnsetType, _LATER] = UNSET
+    local_bind_socket_mode: Annotated[str | UnsetType, _LATER] = UNSET
+    """The permissions of the socket's file, as an octal number."""
 
 
 class ExposePath(GoStruct, frozen=True, gc=False):
@@ -133,6 +149,10 @@ class ExposeConfig(GoStruct, frozen=True, gc=False):
     paths: list[ExposePath] | None = None
 
 
+class TransparentProxyConfig(GoStruct, frozen=True, gc=False):
+    """Clients expect this object in the defaults of proxies. Any setting in it is refused."""
+
+
 class ConnectProxyConfig(GoStruct, frozen=True, gc=False):
     """The settings with which a proxy or gateway was registered. The catalog does not interpret `config`."""
 
@@ -146,6 +166,8 @@ class ConnectProxyConfig(GoStruct, frozen=True, gc=False):
     upstreams: list[Upstream] | None = None
     mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
     expose: ExposeConfig = ExposeConfig()
+    local_service_socket_path: Annotated[str | UnsetType, _LATER] = UNSET
+    access_logs: Annotated[AccessLogs | UnsetType | None, _LATER] = UNSET
 
 
 class ServiceConnect(GoStruct, frozen=True, gc=False):
@@ -200,6 +222,8 @@ class NodeService(GoStruct, frozen=True, gc=False):
     ] = UNSET
     weights: Weights | None = None
     enable_tag_override: bool = False
+    socket_path: Annotated[str | UnsetType, _LATER] = UNSET
+    locality: Annotated[Locality | UnsetType | None, _LATER | Tag.SIDECAR_INHERITS] = UNSET
     proxy: Annotated[ConnectProxyConfig, Tag.NO_TXN] = ConnectProxyConfig()
     connect: Annotated[ServiceConnect, Tag.NO_TXN] = ServiceConnect()
     locally_registered_as_sidecar: Annotated[
@@ -433,6 +457,7 @@ class RegisterRequest(WriteRequest, frozen=True, gc=False):
     skip_node_update: bool = False
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
+    locality: Annotated[Locality | UnsetType | None, _LATER] = UNSET
 
     def changes_node(self, node: Node | None) -> bool:
         """Returns True if the request would change the row of the node itself."""
@@ -450,6 +475,7 @@ class RegisterRequest(WriteRequest, frozen=True, gc=False):
             datacenter=self.datacenter,
             tagged_addresses=self.tagged_addresses,
             meta=self.node_meta,
+            locality=self.locality or UNSET,
             create_index=self.create_index,
             modify_index=self.modify_index,
         )

@@ -104,7 +104,8 @@ def decode_struct(value: Any, type_: type[T], where: str = "") -> T:
 def _without_empty(type_: type, values: dict[str, Any]) -> dict[str, Any]:
     """Leaves later fields unset if a client sends their zero values, so that the log does not have them."""
     for name in _unset_if_empty(type_):
-        if not values.get(name, True):
+        value = values.get(name, True)
+        if not value or (isinstance(value, msgspec.Struct) and value == type(value)()):
             del values[name]
     return values
 

@@ -21,7 +21,7 @@ from typing import Annotated, Any, TypeAlias, cast, get_args, get_origin
 
 from msgspec import Raw, Struct
 
-from proconsul.domain.base import Int64, bytes_of, is_nil, non_optional
+from proconsul.domain.base import Int64, Uint64, bytes_of, is_nil, non_optional
 from proconsul.domain.fields import BYTE_FIELDS, Field, Tag, ToJson, declared_fields
 from proconsul.domain.golang.json import free_form, number
 from proconsul.util.goduration import format_duration_ns
@@ -49,6 +49,11 @@ def json_view(row: Struct, nulls: bool = False) -> View:
     return function(row)
 
 
+def object_view(row: Any) -> View:
+    """Returns `{}` for an unset struct, which is absent in msgpack, but which Consul's JSON always has."""
+    return json_view(row) if row else {}
+
+
 def compile_view(fields: Iterable[Field], *, nulls: bool = False) -> Callable[[Any], View]:
     """Returns a function that converts these fields of a struct."""
     shown = [field for field in fields if Tag.NO_JSON not in field.tags]
@@ -70,6 +75,8 @@ class _Generator:
         lines = ["def view(row):", f"out = {{{items}}}"]
         for field in fields[len(leading) :]:
             is_set = f"not is_nil(row.{field.name})" if field.type is Raw else f"row.{field.name}"
+            if field.default is None and non_optional(field.type) in (Int64, Uint64):
+                is_set += " is not None"  # Go does not omit a pointer to 0
             condition = f"if {is_set}: " if Tag.OMIT_EMPTY in field.tags else ""
             lines.append(f"{condition}out[{field.encode_name!r}] = {self._field(field)}")
         source = "\n    ".join([*lines, "return out"])

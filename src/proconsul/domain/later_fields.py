@@ -10,19 +10,13 @@ from collections.abc import Container, Iterable, Mapping
 from typing import Any, NamedTuple, TypeAlias
 
 WITHOUT_EFFECT = {
-    "locality": "instances nearby are not preferred by region and zone",
-    "proxy.access_logs": "Envoy writes no access logs unless proxy.config says so",
     "proxy.transparent_proxy": "only upstreams that are named are reached",
 }
 """Fields that can be ignored, with the consequence."""
 
 UNSUPPORTED = {
-    "socket_path": "Give an address and a port",
     "proxy.mode": "Name each upstream with a local_bind_port",
     "proxy.mutual_tls_mode": "Remove it: the proxy takes mutual TLS only",
-    "proxy.local_service_socket_path": "Give local_service_address and local_service_port",
-    "proxy.upstreams.local_bind_socket_path": "Give a local_bind_port",
-    "proxy.upstreams.local_bind_socket_mode": "Give a local_bind_port",
 }
 """Fields that cannot be ignored, because the service would not be reachable, or reach others; with the
 remedy."""

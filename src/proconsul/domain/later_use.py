@@ -47,6 +47,8 @@ def _is_used(field: Field, value: Any) -> bool:
     if isinstance(value, Struct):
         inner = declared_fields(type(value))
         return any(_is_used(part, getattr(value, part.name)) for part in inner)
+    if value == 0 and field.default is None:  # such as a limit of 0
+        return True
     return bool(value) and value != field.default and not asks_nothing(field.name, value)
 
 

@@ -33,6 +33,8 @@ class ServiceConfigRequest(QueryOptions, frozen=True, gc=False):
     datacenter: str = ""
     upstreams: list[str] | None = None
     upstream_ids: list[ServiceId] | None = field(default=None, name="UpstreamIDs")
+    mesh_gateway: MeshGatewayConfig | UnsetType = UNSET
+    """The mode in the proxy's registration."""
 
 
 class IntentionMatchEntry(GoStruct, frozen=True, gc=False):

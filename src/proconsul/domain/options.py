@@ -72,6 +72,7 @@ class NodeSpecificRequest(QueryOptions, frozen=True, gc=False):
 
     datacenter: str = ""
     node: str = ""
+    merge_central_config: bool | UnsetType = UNSET
 
 
 class ServiceSpecificRequest(QueryOptions, frozen=True, gc=False):
@@ -87,6 +88,7 @@ class ServiceSpecificRequest(QueryOptions, frozen=True, gc=False):
     source: QuerySource = QuerySource()
     connect: bool = False
     ingress: bool = False
+    merge_central_config: bool | UnsetType = UNSET
     with_failover: bool | UnsetType = UNSET
     """Asks `Health.ServiceNodes` where DNS should fail over to. Consul ignores it."""
 

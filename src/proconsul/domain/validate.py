@@ -27,6 +27,9 @@ _PAIRS_MAX = 64
 _KEY_LENGTH_MAX = 128
 _VALUE_LENGTH_MAX = 512
 _PORT_MAX = 65535
+_SOCKET_BYTES_MAX = 107
+"""Linux's limit for the path of a Unix socket."""
+_SOCKET_MODE = re.compile(r"(0o?)?[0-7]{3}")
 _PROBLEMS_MAX = 16
 """How many wrong upstreams or paths an error names."""
 _QUOTED_CHARS_MAX = 64 * 1024
@@ -153,6 +156,10 @@ def check_service(service: NodeService) -> list[str]:
         config = upstream.config
         if config and (problem := free_form_problem(config, f"Proxy.Upstreams[{at}].Config")):
             wrong.append(problem)
+    if proxy.access_logs:
+        wrong += (f"Proxy.AccessLogs: {problem}" for problem in proxy.access_logs.problems())
+    if problem := _socket_problem(proxy.local_service_socket_path or ""):
+        wrong.append(f"Proxy.LocalServiceSocketPath {problem}")
     if kind == CONNECT_PROXY:
         if not proxy.destination_service_name.strip():
             wrong.append(
@@ -174,6 +181,7 @@ def check_service(service: NodeService) -> list[str]:
             ("DestinationServiceID", proxy.destination_service_id),
             ("LocalServiceAddress", proxy.local_service_address),
             ("LocalServicePort", proxy.local_service_port),
+            ("LocalServiceSocketPath", proxy.local_service_socket_path),
             ("Upstreams", proxy.upstreams),
         ):
             if value:
@@ -204,7 +212,9 @@ def _wrong_upstreams(upstreams: Iterable[Upstream]) -> Iterator[str]:
             upstream.destination_type, upstream.destination_name,
             upstream.destination_namespace, upstream.datacenter,
         )  # fmt: skip
-        address = host_port((upstream.local_bind_address or "127.0.0.1", upstream.local_bind_port))
+        address = upstream.local_bind_socket_path or host_port(
+            (upstream.local_bind_address or "127.0.0.1", upstream.local_bind_port)
+        )
         if key in keys:
             shown = "[type={}, name={}, namespace={}, datacenter={}]".format(*map(go_quote, key))
             yield f"upstreams cannot contain duplicates of {shown}"
@@ -223,8 +233,22 @@ def _upstream_problem(upstream: Upstream) -> str | None:
         return f"unknown upstream destination type: {go_quote(upstream.destination_type)}"
     if not upstream.destination_name:
         return "upstream destination name cannot be empty"
-    if upstream.local_bind_port == 0:
+    path, mode = upstream.local_bind_socket_path or "", upstream.local_bind_socket_mode
+    if upstream.local_bind_port == 0 and not path:
         return "upstream local bind port cannot be zero"
+    if upstream.local_bind_port and path:
+        return (
+            "only one of upstream local bind port or local socket path can be defined and nonzero"
+        )
+    if mode and (not _SOCKET_MODE.fullmatch(mode) or path[:1] in ("", "@")):
+        return 'upstream local bind socket mode must be octal, such as "0660", and needs the path of a file'
+    problem = _socket_problem(path)
+    return problem and f"upstream local bind socket path {problem}"
+
+
+def _socket_problem(path: str) -> str | None:
+    if not path.isprintable() or len(path.encode()) > _SOCKET_BYTES_MAX:
+        return f"must be printable and have at most {_SOCKET_BYTES_MAX} bytes"
     return None
 
 

@@ -154,6 +154,16 @@ def local_cluster(
     return XdsResource.of(name, cluster)
 
 
+def socket_cluster(name: str, path: str, connect_timeout_s: float, protocol: str) -> XdsResource:
+    """Returns the cluster for the Unix socket of a sidecar's own application."""
+    cluster = new_cluster(name, connect_timeout_s, protocol)
+    cluster.ClearField("outlier_detection")
+    cluster.ClearField("upstream_bind_config")  # its options are for TCP
+    cluster.load_assignment.cluster_name = name
+    cluster.load_assignment.endpoints.add().lb_endpoints.add().endpoint.address.pipe.path = path
+    return XdsResource.of(name, cluster)
+
+
 def _resolve_by_dns(cluster: cluster_pb2.Cluster) -> None:
     cluster.type = cluster_pb2.Cluster.STRICT_DNS
     cluster.dns_lookup_family = cluster_pb2.Cluster.V4_PREFERRED

@@ -14,13 +14,16 @@ from typing import Any
 
 from envoy.config.cluster.v3 import cluster_pb2
 from envoy.config.listener.v3 import listener_pb2
+from envoy.extensions.filters.network.http_connection_manager.v3 import http_connection_manager_pb2
 from google.protobuf import json_format
 
 from proconsul.domain.catalog import ConnectProxyConfig
 from proconsul.envoy.api_v2 import translated, translated_cluster
 from proconsul.envoy.settings import Settings
 
+TRACING_JSON = "envoy_listener_tracing_json"
 _MESSAGES = {
+    TRACING_JSON: http_connection_manager_pb2.HttpConnectionManager.Tracing,
     "envoy_local_cluster_json": cluster_pb2.Cluster,
     "envoy_cluster_json": cluster_pb2.Cluster,
     "envoy_public_listener_json": listener_pb2.Listener,
@@ -32,7 +35,7 @@ _PACKAGE = re.compile(r"type\.googleapis\.com/((?:envoy|xds|udpa)(?:\.[a-z][a-z0
 def has_resources(proxy: ConnectProxyConfig) -> bool:
     """Returns True if a proxy or one of its upstreams has a listener or a cluster as JSON."""
     configs = filter(None, (proxy.config, *(upstream.config for upstream in proxy.upstreams or ())))
-    return any(name in _MESSAGES for config in configs for name in Settings(config))
+    return any(settings.text(name) for settings in map(Settings, configs) for name in _MESSAGES)
 
 
 def parse_resource(settings: Settings, name: str) -> Any:
@@ -43,7 +46,7 @@ def parse_resource(settings: Settings, name: str) -> Any:
     message = _MESSAGES[name]()
     try:
         fields = json.loads(settings.text(name), object_hook=_prepared)
-        if not isinstance(fields, dict) or not fields.get("name"):
+        if not isinstance(fields, dict) or not (fields.get("name") or name == TRACING_JSON):
             raise ValueError("it has to be an object with a name")
         fields.pop("@type", None)
         json_format.ParseDict(translated_cluster(fields), message)

@@ -40,6 +40,9 @@ def http_filter(name: str, protocol: str, routes: str, *, is_guarded: bool = Fal
     if is_guarded:
         add(name=RBAC_FILTER, typed_config=pack(rbac_pb2.RBAC(rules={})))
         manager.normalize_path.value = True  # else `/a/../admin` passes a rule (CVE-2024-10005)
+        manager.forward_client_cert_details = "APPEND_FORWARD"  # tells the application who calls
+        details = manager.set_current_client_cert_details
+        details.subject.value = details.cert = details.chain = details.dns = details.uri = True
         manager.local_reply_config.mappers.add(
             filter={"response_flag_filter": {"flags": ["UF", "UH"]}},  # no connection, or no host
             headers_to_add=[{"header": {"key": UNREACHED_HEADER, "value": "1"}}],

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from proconsul.domain.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.envoy import tls
 from proconsul.envoy.assembly import Assembly
+from proconsul.envoy.clusters import duration
 from proconsul.envoy.http import RBAC_FILTER, http_filter, routes_resource, single_route
 from proconsul.envoy.listeners import network_filter, tcp_filter
 from proconsul.envoy.names import source_hint, stat_prefix
@@ -53,6 +54,8 @@ class Inbound(Struct, frozen=True):
     connect_attempts: int = 1
     bytes_max: int = RESOURCE_BYTES_MAX
     """The limit for the filter chains, and for the rules in the routes."""
+    idle_timeout_ms: int | None = None
+    """How long an HTTP stream may be quiet. 0 is no limit."""
 
 
 class _Guard(Struct, frozen=True):
@@ -176,6 +179,8 @@ def _chain(inbound: Inbound, guard: _Guard, proxy: Any) -> bytes:
 def _guarded_routes(inbound: Inbound, allowed: bytes) -> XdsResource:
     """The rules are in the routes, where a change applies to the next request of every connection."""
     host = single_route(inbound.cluster, inbound.request_timeout_s)
+    if inbound.idle_timeout_ms is not None:
+        host.routes[0].route.idle_timeout.CopyFrom(duration(inbound.idle_timeout_ms / 1000))
     guard = http_rbac_pb2.RBACPerRoute(rbac={"rules": RBAC.FromString(allowed)})
     host.typed_per_filter_config[RBAC_FILTER].CopyFrom(pack(guard))
     return routes_resource(inbound.cluster, [host])

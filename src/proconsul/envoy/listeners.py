@@ -43,15 +43,25 @@ class Bind(Struct, frozen=True, order=True):
     name: str
     host: str
     port: int
+    socket_path: str = ""
+    """A Unix socket, which replaces the host and the port."""
+    socket_mode: int = 0
 
     @property
     def listener(self) -> str:
         """The name of the listener."""
+        if self.socket_path:
+            return f"{self.name}:{self.socket_path}"
         return f"{self.name}:{self.host}:{self.port}"
 
 
 def new_listener(bind: Bind, direction: str) -> Any:
     """Returns a listener without filter chains, `INBOUND` or `OUTBOUND`. Raises ValueError."""
+    if bind.socket_path:
+        address = {"pipe": {"path": bind.socket_path, "mode": bind.socket_mode}}
+        return listener_pb2.Listener(
+            name=bind.listener, address=address, traffic_direction=direction
+        )
     if not is_ip(bind.host) or not 0 <= bind.port < 65536:
         raise ValueError("a listener needs an IP address and a port, so correct the registration")
     return listener_pb2.Listener(

@@ -51,6 +51,8 @@ class XdsResource:
     name: str
     version: str
     body: bytes
+    fallback: XdsResource | None = None
+    """A listener without its optional parts. It is sent instead if Envoy refuses this one."""
 
     @classmethod
     def of(cls, name: str, message: Any) -> XdsResource:

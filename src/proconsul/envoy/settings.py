@@ -51,7 +51,7 @@ class Settings:
 
     def number(self, name: str) -> int | None:
         """Returns a whole number that is not negative and that Envoy can hold, or None."""
-        if name not in self.values:
+        if self._value((name,)) is None:
             return None
         try:
             number = int(float(self.text(name)))
@@ -71,7 +71,8 @@ class Settings:
             return 0.0
 
     def _value(self, names: tuple[str, ...]) -> Any:
-        for name in names:
-            if name in self.values:
-                return self.values[name]
+        for name in names if self.values else ():
+            for key in (name.replace("_", ""), name):  # Go's spelling, such as `MaxFailures`, wins
+                if key in self.values:
+                    return self.values[key]
         return None

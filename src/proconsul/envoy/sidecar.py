@@ -11,9 +11,13 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
+from envoy.extensions.filters.network.connection_limit.v3.connection_limit_pb2 import (
+    ConnectionLimit,
+)
 from msgspec import Struct
 
 from proconsul.domain.catalog import ExposePath
+from proconsul.domain.config_entries.upstream_config import EXACT_BALANCE, balance_problems
 from proconsul.domain.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.envoy import clusters, tls
@@ -22,7 +26,13 @@ from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.escape_hatches import parse_resource
 from proconsul.envoy.http import http_filter, routes_resource, single_route
 from proconsul.envoy.inbound import Inbound, add_inbound, caller_check, connection_guard
-from proconsul.envoy.listeners import Bind, inspecting_listener, new_listener, upstream_tcp_filter
+from proconsul.envoy.listeners import (
+    Bind,
+    inspecting_listener,
+    network_filter,
+    new_listener,
+    upstream_tcp_filter,
+)
 from proconsul.envoy.names import target_cluster
 from proconsul.envoy.rbac import ServiceAccess
 from proconsul.envoy.resources import (
@@ -54,6 +64,8 @@ class SidecarSnapshot(Struct, frozen=True):
     exposed: tuple[ExposePath, ...] = ()
     agent_address: str = "127.0.0.1"
     """Exposed checks may be called only from there, and from the loopback."""
+    application_socket: str = ""
+    """A Unix socket that replaces `application`, except for exposed paths."""
 
 
 def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> ResourceSet:
@@ -61,22 +73,43 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
     service, config, protocol = snapshot.leaf.service, snapshot.config, snapshot.protocol
     settings = Settings(config)
     timeout_s = settings.seconds("local_request_timeout_ms")
-    inbound = Inbound(PUBLIC_LISTENER, service, protocol, snapshot.access, LOCAL_APP, (), timeout_s)
+    inbound = Inbound(
+        PUBLIC_LISTENER,
+        service,
+        protocol,
+        snapshot.access,
+        LOCAL_APP,
+        (),
+        timeout_s,
+        idle_timeout_ms=settings.number("local_idle_timeout_ms"),
+    )
     assembly.add(service, tls.secrets, snapshot.trust, snapshot.leaf)
-    assembly.add(LOCAL_APP, _application, snapshot.application, protocol, config)
+    assembly.add(
+        LOCAL_APP, _application, snapshot.application, snapshot.application_socket, protocol, config
+    )
     if settings.text("envoy_public_listener_json"):
         assembly.add(PUBLIC_LISTENER, _custom_public_listener, inbound, config)
     elif chains := add_inbound(assembly, inbound):
-        assembly.add(PUBLIC_LISTENER, _public_listener, snapshot.public, chains)
+        is_balanced = _is_balanced(assembly, config, "balance_inbound_connections")
+        limit = settings.number("max_inbound_connections")
+        assembly.add(PUBLIC_LISTENER, _public_listener, snapshot.public, chains, limit, is_balanced)
     for bind, upstream in _usable_upstreams(snapshot, assembly):
         key = (service, bind.name)
         assembly.share_group(bind.listener, key, add_clusters, service, upstream)
         hatches = upstream.config if upstream.config and upstream.is_plain else None
-        assembly.add(bind.listener, _upstream_listener, bind, upstream.chain, hatches)
+        is_balanced = _is_balanced(assembly, upstream.config, "balance_outbound_connections")
+        assembly.add(bind.listener, _upstream_listener, bind, upstream.chain, hatches, is_balanced)
     for path in snapshot.exposed:
         hosts = (snapshot.public.host, snapshot.application.host, snapshot.agent_address)
         assembly.add(f"exposed port {path.listener_port}", _exposed, path, *hosts)
     return assembly.finish()
+
+
+def _is_balanced(assembly: Assembly, config: Mapping[str, Any] | None, key: str) -> bool:
+    """Returns True if a listener is to spread its connections evenly over Envoy's threads."""
+    value = Settings(config).text(key) if config else ""
+    assembly.problems += balance_problems(key, value)
+    return value == EXACT_BALANCE
 
 
 def _usable_upstreams(
@@ -121,19 +154,32 @@ def _cluster_owners(snapshot: SidecarSnapshot) -> dict[str, str]:
 
 
 def _application(
-    endpoint: ClusterEndpoint, protocol: str, config: Mapping[str, Any] | None
+    endpoint: ClusterEndpoint, socket_path: str, protocol: str, config: Mapping[str, Any] | None
 ) -> Part:
     settings = Settings(config)
+    timeout_s = settings.seconds("local_connect_timeout_ms") or clusters.CONNECT_TIMEOUT_S
     if settings.text("envoy_local_cluster_json"):
         cluster = parse_resource(settings, "envoy_local_cluster_json")
         yield XdsResource.of(cluster.name, cluster)
+    elif socket_path:
+        yield clusters.socket_cluster(LOCAL_APP, socket_path, timeout_s, protocol)
     else:
-        timeout_s = settings.seconds("local_connect_timeout_ms") or clusters.CONNECT_TIMEOUT_S
         yield clusters.local_cluster(LOCAL_APP, endpoint, timeout_s, protocol)
 
 
-def _public_listener(bind: Bind, chains: list[bytes]) -> Part:
-    yield XdsResource.of(bind.listener, inspecting_listener(bind, chains))
+def _public_listener(
+    bind: Bind, chains: list[bytes], connections_max: int | None, is_balanced: bool
+) -> Part:
+    """Envoy counts connections for each filter chain, so with a limit all callers share the first."""
+    listener = inspecting_listener(bind, chains[:1] if connections_max else chains)
+    if connections_max:
+        limit = ConnectionLimit(
+            stat_prefix="inbound_connection_limit", max_connections={"value": connections_max}
+        )
+        listener.filter_chains[0].filters.insert(0, network_filter("connection_limit", limit))
+    if is_balanced:
+        listener.connection_balance_config.exact_balance.SetInParent()
+    yield XdsResource.of(bind.listener, listener)
 
 
 def _custom_public_listener(inbound: Inbound, config: Mapping[str, Any] | None) -> Part:
@@ -154,7 +200,7 @@ def _custom_public_listener(inbound: Inbound, config: Mapping[str, Any] | None) 
 
 
 def _upstream_listener(
-    bind: Bind, chain: CompiledDiscoveryChain, config: Mapping[str, Any] | None
+    bind: Bind, chain: CompiledDiscoveryChain, config: Mapping[str, Any] | None, is_balanced: bool
 ) -> Part:
     settings, listener = Settings(config), new_listener(bind, "OUTBOUND")
     if settings.text("envoy_listener_json"):
@@ -166,6 +212,8 @@ def _upstream_listener(
         listener.filter_chains.add(filters=[proxy])
     else:
         listener.filter_chains.add(filters=[upstream_tcp_filter(bind.name, chain)])
+    if is_balanced:
+        listener.connection_balance_config.exact_balance.SetInParent()
     yield XdsResource.of(listener.name, listener)
 
 

@@ -14,6 +14,7 @@ from typing import Any
 from envoy.config.core.v3 import base_pb2
 from envoy.extensions.transport_sockets.tls.v3 import common_pb2, secret_pb2, tls_pb2
 
+from proconsul.domain.config_entries.tls_options import CIPHER_SUITES, TLS_VERSIONS, TlsOptions
 from proconsul.domain.gateways import GatewayService
 from proconsul.envoy.assembly import Part
 from proconsul.envoy.resources import (
@@ -118,6 +119,23 @@ def validation(identities: Iterable[Any]) -> Any:
     return common_pb2.CertificateValidationContext(
         match_typed_subject_alt_names=within_limit(names)
     )
+
+
+def is_mutual(context: Any) -> bool:
+    """Returns True if the TLS context of a listener or a cluster has other proxies as its peers."""
+    peers = context.common_tls_context.combined_validation_context
+    return bool(peers.validation_context_sds_secret_config.name == ROOTS_SECRET)
+
+
+def restrict(context: Any, options: TlsOptions) -> None:
+    """Sets the versions and cipher suites in the TLS context of a listener or a cluster."""
+    parameters = context.common_tls_context.tls_params
+    if options.tls_min_version in TLS_VERSIONS:
+        parameters.tls_minimum_protocol_version = options.tls_min_version
+    if options.tls_max_version in TLS_VERSIONS:
+        parameters.tls_maximum_protocol_version = options.tls_max_version
+    suites = dict.fromkeys(options.cipher_suites or ())
+    parameters.cipher_suites.extend(CIPHER_SUITES[suite] for suite in suites)
 
 
 def _common(service: str, alpn: Sequence[str]) -> Any:

@@ -232,6 +232,15 @@ def _set_ejection(detection: Any, check: Settings, wanted: _Cluster) -> None:
         detection.ClearField("max_ejection_time")
     if interval_s := check.seconds("interval"):
         detection.interval.CopyFrom(clusters.duration(interval_s))
+    if base_s := check.seconds("base_ejection_time"):
+        detection.base_ejection_time.CopyFrom(clusters.duration(base_s))
+        detection.ClearField("max_ejection_time")  # Envoy takes 300 s, or the base if that is more
+    if (percent := check.number("max_ejection_percent")) is not None:
+        detection.max_ejection_percent.value = min(percent, 100)
+    if (percent := check.number("enforcing_consecutive_5xx")) is not None:
+        # Consul counts failed connections as 5xx, too.
+        detection.enforcing_consecutive_5xx.value = min(percent, 100)
+        detection.enforcing_consecutive_local_origin_failure.value = min(percent, 100)
 
 
 def _aggregate(name: str, members: Sequence[str]) -> Part:

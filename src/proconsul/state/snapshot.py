@@ -12,7 +12,8 @@ from collections.abc import Iterable, Iterator
 from itertools import accumulate, chain
 from operator import itemgetter
 
-from msgspec.structs import replace
+from msgspec import UNSET
+from msgspec.structs import astuple, replace
 
 from proconsul.domain.base import GoStruct, encode
 from proconsul.domain.catalog import HealthCheck, Node, RegisterRequest
@@ -110,9 +111,19 @@ def _registrations(
         services, checks = own_services.copy(), own_checks.copy()
         request = _node_request(node)
         yield MessageType.REGISTER, encode(request)
-        strings = chain(*(node.meta or {}).items(), *(node.tagged_addresses or {}).items())
+        strings = chain(
+            *(node.meta or {}).items(),
+            *(node.tagged_addresses or {}).items(),
+            astuple(node.locality) if node.locality else (),
+        )
         if sum(map(len, strings)) > _REPEATED_BYTES_MAX:
-            request = replace(request, node_meta=None, tagged_addresses=None, skip_node_update=True)
+            request = replace(
+                request,
+                node_meta=None,
+                locality=UNSET,
+                tagged_addresses=None,
+                skip_node_update=True,
+            )
         for _, service in sorted(services.items(), key=itemgetter(0)):
             yield MessageType.REGISTER, encode(replace(request, service=service))
         for _, check in sorted(checks.items(), key=itemgetter(0)):
@@ -127,6 +138,7 @@ def _node_request(node: Node) -> RegisterRequest:
         address=node.address,
         tagged_addresses=node.tagged_addresses,
         node_meta=node.meta,
+        locality=node.locality,
         create_index=node.create_index,
         modify_index=node.modify_index,
     )

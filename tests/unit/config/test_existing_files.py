@@ -76,7 +76,7 @@ def test_a_setting_that_does_nothing_here_is_named_with_the_consequence(
     assert consequence in warning
 
 
-def test_proxy_defaults_of_later_versions_start_with_a_warning() -> None:
+def test_proxy_defaults_of_later_versions_are_taken() -> None:
     loaded = agent(
         """
         server = true
@@ -90,10 +90,8 @@ def test_proxy_defaults_of_later_versions_start_with_a_warning() -> None:
     config = loaded.config
     (entry,) = config.config_entries
     assert entry.config == {"protocol": "http"}
-    assert [text for text in loaded.warnings if "bootstrap" in text] == [
-        "config_entries.bootstrap[0]: access_logs has no effect: Envoy writes no access logs unless "
-        "proxy.config says so"
-    ]
+    assert entry.access_logs.enabled
+    assert not [text for text in loaded.warnings if "bootstrap" in text]
     assert (config.grpc_keepalive_interval_s, config.grpc_keepalive_timeout_s) == (20.0, 20.0)
 
 
@@ -176,18 +174,15 @@ def test_a_server_without_a_certificate_says_that_auto_encrypt_is_not_served() -
     )
 
 
-def test_settings_of_services_that_later_versions_added_are_dropped_with_the_consequence() -> None:
+def test_settings_of_services_that_later_versions_added_are_kept() -> None:
     config, warnings = agent(
         """service { name = "web" port = 80 locality { region = "eu" }
              connect { sidecar_service { proxy { mode = "direct" access_logs { enabled = true } } } } }"""
     )
     (body,) = config.service_definitions
-    assert "Locality" not in body
-    assert body["Connect"]["SidecarService"]["Proxy"] == {}
-    (warning,) = warnings
-    assert warning.startswith('service "web": these settings have no effect: locality (instances')
-    assert "connect.sidecar_service.proxy.access_logs (" in warning
-    assert "proxy.mode" not in warning
+    assert body["Locality"] == {"Region": "eu"}
+    assert body["Connect"]["SidecarService"]["Proxy"]["AccessLogs"] == {"Enabled": True}
+    assert not warnings
 
 
 @pytest.mark.parametrize(

@@ -116,7 +116,7 @@ def test_numbers_that_could_not_be_read_again_are_refused(port: Any) -> None:
 def test_the_json_omits_what_go_omits() -> None:
     assert to_json(json_view(made(PROXY))) == (
         b'{"Kind":"proxy-defaults","Name":"global","Config":{"n":1.5,"protocol":"http"},'
-        b'"MeshGateway":{},"Expose":{},"CreateIndex":0,"ModifyIndex":0}'
+        b'"TransparentProxy":{},"MeshGateway":{},"Expose":{},"AccessLogs":{},"CreateIndex":0,"ModifyIndex":0}'
     )
     shown = json_view(made(RESOLVER | {"ConnectTimeout": "15s"}))
     assert list(shown)[:3] == ["ConnectTimeout", "Kind", "Name"], "Go's embedding writes it first"

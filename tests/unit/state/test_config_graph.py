@@ -98,7 +98,7 @@ def test_what_later_versions_wrote_stays_in_snapshots() -> None:
     world = World()
     assert world.entry("service-defaults", "web", Protocol="http", Later=[1]) is True
     assert world.entry("proxy-defaults", "global", Config=None, Later={"a": 1}) is True
-    record = snapshot_record("mesh", msgpack.pack({"Kind": "mesh", "Name": "mesh", "TLS": {}}))
+    record = snapshot_record("later", msgpack.pack({"Kind": "later", "Name": "a", "TLS": {}}))
     before = b"".join(world.fsm.snapshot()) + bytes((MessageType.CONFIG_ENTRY,)) + record
     world.fsm.restore([before])
     assert [entry.name for entry in world.fsm.store.config_entries.all().value] == [

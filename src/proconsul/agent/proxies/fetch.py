@@ -41,6 +41,8 @@ from proconsul.util.gocase import go_lower
 
 POLL_S = 2.0
 """Prepared queries cannot block."""
+UNKNOWN_KIND_S = 60.0
+"""How often servers of Consul 1.8 are asked for a later kind of entry, since they may be replaced."""
 
 
 class Instances(Struct, frozen=True):
@@ -118,6 +120,19 @@ async def gateway_mode(query: ProxyQuery, kind: str, name: str) -> str:
     """Returns the mesh gateway mode of a `service-defaults` or `proxy-defaults` entry, or ""."""
     request = mesh_requests.ConfigEntryQuery(kind=kind, name=name)
     return gateway_mode_of((await query.next(methods.CONFIG_ENTRY_GET, request)).entry)
+
+
+async def mesh(query: ProxyQuery) -> kinds.MeshConfigEntry:
+    """Returns the entry `mesh`, or an empty one."""
+    request = mesh_requests.ConfigEntryQuery(kind=kinds.MESH, name=kinds.MESH)
+    try:
+        entry = (await query.next(methods.CONFIG_ENTRY_GET, request)).entry
+    except ProconsulError as error:
+        if "invalid config entry kind" not in str(error):
+            raise
+        await asyncio.sleep(0 if query.value is None else UNKNOWN_KIND_S)
+        entry = query.value
+    return entry if isinstance(entry, kinds.MeshConfigEntry) else kinds.MeshConfigEntry()
 
 
 async def resolvers(query: ProxyQuery) -> dict[str, kinds.ServiceResolverConfigEntry]:

@@ -56,6 +56,7 @@ def sidecar_snapshot(
         upstreams=tuple(upstreams),
         exposed=(*(proxy.expose.paths or ()), *agent.exposed_checks(sidecar)),
         agent_address=agent.address,
+        application_socket=proxy.local_service_socket_path or "",
     )
 
 
@@ -64,4 +65,6 @@ def _bind_of(upstream: Upstream) -> Bind:
     kind = f"{PREPARED_QUERY}:" if upstream.destination_type == PREPARED_QUERY else ""
     datacenter = f"?dc={upstream.datacenter}" if upstream.datacenter else ""
     name = f"{kind}{upstream.destination_name}{datacenter}"
+    if path := upstream.local_bind_socket_path:
+        return Bind(name, "", 0, path, int(upstream.local_bind_socket_mode or "0", 8))
     return Bind(name, upstream.local_bind_address or LOOPBACK, upstream.local_bind_port)

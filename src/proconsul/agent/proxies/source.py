@@ -15,6 +15,7 @@ from typing import Any
 from msgspec import msgpack
 
 from proconsul.agent.local_state import LocalState
+from proconsul.agent.proxies import fetch
 from proconsul.agent.proxies.environment import ProxyEnvironment
 from proconsul.agent.proxies.ingress_gateway import ingress_gateway_snapshot
 from proconsul.agent.proxies.inputs import ProxyInputs
@@ -30,6 +31,7 @@ from proconsul.domain.catalog import (
     TERMINATING_GATEWAY,
     NodeService,
 )
+from proconsul.domain.config_entries.mesh import MeshConfigEntry
 from proconsul.domain.errors import DomainError
 from proconsul.domain.gateway_banner import Banner
 from proconsul.envoy.assembly import Assembly, SharedParts
@@ -37,6 +39,7 @@ from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
 from proconsul.envoy.escape_hatches import has_resources
 from proconsul.envoy.ingress_gateway import ingress_gateway_resources
 from proconsul.envoy.mesh_gateway import MeshGatewaySnapshot, mesh_gateway_resources
+from proconsul.envoy.options import ProxyOptions, apply_options
 from proconsul.envoy.registrations import exposes_servers
 from proconsul.envoy.resources import ResourceSet
 from proconsul.envoy.sidecar import sidecar_resources
@@ -78,12 +81,35 @@ KINDS: Mapping[str, ProxyKind] = {
 }
 
 
-async def _build(proxy: NodeService, snapshot: Any, assembly: Assembly) -> ResourceSet:
-    """Returns the resources of a proxy. Most take less time to build than to hand to a thread."""
-    build = KINDS[proxy.kind].resources
-    if has_resources(proxy.proxy) or not _is_small(snapshot):
-        return await compute(build, snapshot, assembly)
-    return build(snapshot, assembly)
+def _collect(
+    proxy: NodeService, agent: ProxyEnvironment, inputs: ProxyInputs
+) -> Steps[tuple[Any, ProxyOptions] | None]:
+    """Returns the snapshot and the options of a proxy, or None if something is missing."""
+    # A mesh gateway ends neither TLS nor HTTP.
+    mesh = MeshConfigEntry() if proxy.kind == MESH_GATEWAY else inputs.get(fetch.mesh)
+    snapshot = yield from KINDS[proxy.kind].snapshot(proxy, agent, inputs)
+    if snapshot is None or mesh is None:
+        return None
+    return snapshot, ProxyOptions.of(proxy.proxy, mesh)
+
+
+class _Builder:
+    """Builds the resources of one proxy, and remembers from what."""
+
+    def __init__(self, shared: SharedParts) -> None:
+        self._parts, self._parts_with_options = Assembly(shared), Assembly()
+        self.snapshot: Any = None
+        self.options = ProxyOptions()
+
+    async def build(self, proxy: NodeService, snapshot: Any, options: ProxyOptions) -> ResourceSet:
+        """Most resources take less time to build than to hand to a thread."""
+        self.snapshot, self.options = snapshot, options
+        build = partial(KINDS[proxy.kind].resources, snapshot, self._parts)
+        if options != ProxyOptions():
+            return await compute(lambda: apply_options(build(), options, self._parts_with_options))
+        if has_resources(proxy.proxy) or not _is_small(snapshot):
+            return await compute(build)
+        return build()
 
 
 def _is_small(snapshot: Any) -> bool:
@@ -146,25 +172,28 @@ class ProxySource:
 
         Raises `UnknownProxyError` or `ProxyDeniedError`, immediately or whenever it becomes true.
         """
-        inputs, assembly = ProxyInputs(self._queries, naming_domain), Assembly(self._shared)
+        inputs, builder = ProxyInputs(self._queries, naming_domain), _Builder(self._shared)
         unsubscribe = self._state.subscribe(inputs.changed.set)
-        last, resources, logged = None, ResourceSet(), set[str]()
+        resources, logged = ResourceSet(), set[str]()
         reading = _ReadingToken(proxy_id, token or self._default_token())
         try:
             while True:
                 inputs.changed.clear()
                 proxy = await self._authorize(proxy_id, token)
-                kind = KINDS[proxy.kind]
                 registered = self._state.service_token(proxy_id) or self._default_token()
-                collecting = kind.snapshot(proxy, self._environment, inputs)
-                snapshot = await run_steps(inputs.compute(reading.token(registered), collecting))
+                collecting = _collect(proxy, self._environment, inputs)
+                found = await run_steps(inputs.compute(reading.token(registered), collecting))
+                snapshot, options = found or (None, builder.options)
                 if inputs.is_token_unknown and reading.replace(registered):
                     continue
                 current_banner = partial(self._banner, proxy, token, reading.token(registered))
                 if (banner := await current_banner()) and snapshot is not None:
                     snapshot = replace(snapshot, banner=banner)
-                if snapshot is not None and snapshot != last:
-                    last, resources = snapshot, await _build(proxy, snapshot, assembly)
+                if snapshot is not None and (snapshot, options) != (
+                    builder.snapshot,
+                    builder.options,
+                ):
+                    resources = await builder.build(proxy, snapshot, options)
                     yield resources
                 problems = {*inputs.problems, *resources.problems}
                 for problem in problems - logged:
@@ -172,10 +201,10 @@ class ProxySource:
                 logged = problems
                 await self._next_change(inputs.changed, banner, current_banner)
         except ProxyDeniedError:
-            if isinstance(last, MeshGatewaySnapshot):
+            if isinstance(builder.snapshot, MeshGatewaySnapshot):
                 # Envoy keeps its routes, and would go on saying that it is ready
-                refused = replace(last, banner=Banner.TOKEN_REFUSED)
-                yield await compute(mesh_gateway_resources, refused, assembly)
+                refused = replace(builder.snapshot, banner=Banner.TOKEN_REFUSED)
+                yield await builder.build(NodeService(MESH_GATEWAY), refused, builder.options)
                 await asyncio.sleep(LAST_PUSH_S)
             raise
         finally:

@@ -9,16 +9,16 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.agent.tokens import AgentTokens
 from proconsul.cluster.rate import Backoff
-from proconsul.domain.catalog import CONNECT_PROXY, GATEWAY_KINDS, NodeService, Upstream
+from proconsul.domain.catalog import NodeService
 from proconsul.domain.config_entries.messages import ServiceConfigResponse
-from proconsul.domain.mesh_requests import ServiceConfigRequest, ServiceId
+from proconsul.domain.config_entries.resolve import merged, request_for, takes_defaults
+from proconsul.domain.mesh_requests import ServiceConfigRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.scope import TaskScope
@@ -26,10 +26,6 @@ from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.agent.manager")
-
-_SERVICE = ("", "service")
-"""Types of upstreams that are services. Config entries have no settings for prepared queries."""
-_MERGE_DEPTH_MAX = 64
 
 
 class _Registered(Struct):
@@ -110,22 +106,13 @@ class CentralConfig:
             known.watch.cancel()
 
     def _concerns(self, service: NodeService) -> bool:
-        return self._enabled and (_is_sidecar(service) or service.kind in GATEWAY_KINDS)
+        return self._enabled and takes_defaults(service)
 
     def _request(self, service: NodeService, token: str, index: int) -> ServiceConfigRequest:
-        name, upstreams = service.service, None
-        if _is_sidecar(service):
-            name = service.proxy.destination_service_name
-            upstreams = [
-                ServiceId(up.destination_name)
-                for up in service.proxy.upstreams or ()
-                if up.destination_type in _SERVICE
-            ]
-        return ServiceConfigRequest(
-            name=name,
+        return replace(
+            request_for(service),
             datacenter=self._datacenter,
             token=token or self._tokens.agent,
-            upstream_ids=upstreams or None,
             min_query_index=index,
         )
 
@@ -154,58 +141,3 @@ class CentralConfig:
             after = merged(registered.service, response)
             if after != before:
                 self._changed(after, registered.token)
-
-
-def _is_sidecar(service: NodeService) -> bool:
-    """True for a proxy of one instance. As in Consul, other proxies are left as they are."""
-    return service.kind == CONNECT_PROXY and bool(service.proxy.destination_service_id)
-
-
-def merged(service: NodeService, defaults: ServiceConfigResponse | None) -> NodeService:
-    """The registration completed by `defaults`. What it sets itself stays."""
-    if defaults is None:
-        return service
-    proxy = service.proxy
-    mode = proxy.mesh_gateway.mode or defaults.mesh_gateway.mode
-    by_name = {row.upstream.id: row.config for row in defaults.upstream_id_configs or ()}
-    upstreams = proxy.upstreams
-    if upstreams:
-        upstreams = [_upstream(up, mode, by_name.get(up.destination_name)) for up in upstreams]
-    expose = replace(
-        proxy.expose,
-        checks=proxy.expose.checks or defaults.expose.checks,
-        paths=proxy.expose.paths or defaults.expose.paths,
-    )
-    proxy = replace(
-        proxy,
-        config=_filled(proxy.config, defaults.proxy_config),
-        mesh_gateway=replace(proxy.mesh_gateway, mode=mode),
-        expose=expose,
-        upstreams=upstreams,
-    )
-    return replace(service, proxy=proxy)
-
-
-def _upstream(up: Upstream, mode: str, config: dict[str, Any] | None) -> Upstream:
-    if up.destination_type not in _SERVICE:
-        return up
-    gateway = replace(up.mesh_gateway, mode=up.mesh_gateway.mode or mode)
-    return replace(up, mesh_gateway=gateway, config=_filled(up.config, config))
-
-
-def _filled(
-    own: dict[str, Any] | None, defaults: dict[str, Any] | None, depth: int = 0
-) -> dict[str, Any] | None:
-    """`own` with the values of `defaults` where it has none or an empty one (as imdario/mergo does)."""
-    if not defaults or depth > _MERGE_DEPTH_MAX:
-        return own
-    found = dict(own or {})
-    spellings = {str(key).lower(): key for key in found}  # proxies ignore the case of keys
-    for name, value in defaults.items():
-        key = name if name in found else spellings.get(str(name).lower(), name)
-        mine = found.get(key)
-        if isinstance(mine, dict) and isinstance(value, dict):
-            found[key] = _filled(mine, value, depth + 1)
-        elif not mine:
-            found[key] = value
-    return found

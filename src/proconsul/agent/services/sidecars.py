@@ -58,6 +58,14 @@ def expand_sidecar(
 
 def _sidecar(service: NodeService, given: NodeService) -> NodeService:
     proxy = given.proxy
+    if service.socket_path and not (proxy.local_service_socket_path or proxy.local_service_port):
+        proxy = replace(proxy, local_service_socket_path=service.socket_path)
+    if not proxy.local_service_socket_path:
+        proxy = replace(
+            proxy,
+            local_service_address=proxy.local_service_address or _LOCALHOST,
+            local_service_port=max(proxy.local_service_port, 0) or service.port,
+        )
     inherited = {
         field.name: value
         for field in tagged(NodeService, Tag.SIDECAR_INHERITS)
@@ -74,10 +82,6 @@ def _sidecar(service: NodeService, given: NodeService) -> NodeService:
             proxy,
             destination_service_name=proxy.destination_service_name or service.service,
             destination_service_id=proxy.destination_service_id or service.id,
-            local_service_address=proxy.local_service_address or _LOCALHOST,
-            local_service_port=proxy.local_service_port
-            if proxy.local_service_port > 0
-            else service.port,
         ),
     )
 
@@ -108,7 +112,7 @@ def _default_checks(service: NodeService, sidecar: NodeService) -> tuple[CheckTy
     return (
         CheckType(
             name="Connect Sidecar Listening",
-            tcp=host_port((sidecar.proxy.local_service_address, sidecar.port)),
+            tcp=host_port((sidecar.proxy.local_service_address or _LOCALHOST, sidecar.port)),
             interval_ns=LISTENING_INTERVAL_NS,
         ),
         CheckType(name=f"Connect Sidecar Aliasing {service.id}", alias_service=service.id),

@@ -209,5 +209,6 @@ def _is_same(row: Node, mine: NodeIdentity) -> bool:
         row.id == mine.id
         and (row.tagged_addresses or {}) == mine.tagged_addresses
         and (row.meta or {}) == mine.meta
+        and (row.locality or None) == mine.locality
         and row.address == mine.address
     )

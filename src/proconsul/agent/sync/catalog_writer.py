@@ -16,7 +16,7 @@ from proconsul.agent.sync.refusals import is_blocked, missing_permission
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain import errors
 from proconsul.domain.base import encode
-from proconsul.domain.catalog import PASSING, WARNING, DeregisterRequest, RegisterRequest
+from proconsul.domain.catalog import PASSING, WARNING, DeregisterRequest, Locality, RegisterRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.util.errors import ProconsulError
@@ -38,6 +38,7 @@ class NodeIdentity(Struct, frozen=True):
     address: str
     tagged_addresses: dict[str, str] = field(default_factory=dict)
     meta: dict[str, str] = field(default_factory=dict)
+    locality: Locality | None = None
 
     @classmethod
     def of(cls, settings: AgentSettings) -> NodeIdentity:
@@ -50,6 +51,7 @@ class NodeIdentity(Struct, frozen=True):
             settings.address,
             dict(settings.tagged_addresses),
             dict(settings.node_meta),
+            settings.locality,
         )
 
 
@@ -94,6 +96,7 @@ class CatalogWriter:
             address=mine.address,
             tagged_addresses=dict(mine.tagged_addresses),
             node_meta=dict(mine.meta),
+            locality=mine.locality or msgspec.UNSET,
             skip_node_update=self._state.node_in_sync,
             token=token,
         )

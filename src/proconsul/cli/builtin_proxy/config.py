@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from proconsul.cli.errors import CommandError
 from proconsul.envoy.settings import Settings
 from proconsul.util.address import Address
 
@@ -48,8 +49,11 @@ class ProxyConfig:
 
 
 def from_registration(service: Mapping[str, Any]) -> ProxyConfig:
-    """Reads a proxy as `/v1/agent/service/:id` returns it."""
+    """Reads a proxy as `/v1/agent/service/:id` returns it. Raises `CommandError`."""
     proxy = service.get("Proxy") or {}
+    sockets = (upstream.get("LocalBindSocketPath") for upstream in proxy.get("Upstreams") or ())
+    if proxy.get("LocalServiceSocketPath") or any(sockets):
+        raise CommandError("the built-in proxy has no Unix sockets: use ports, or `connect envoy`")
     settings = Settings(proxy.get("Config"))
     host = settings.text("bind_address") or service.get("Address") or ANY_ADDRESS
     public = Public(

@@ -82,7 +82,8 @@ def _of_upstream(
     hop: Hop, proxy: catalog.ConnectProxyConfig, upstream: catalog.Upstream
 ) -> Entrance:
     overrides = overrides_of(upstream, hop.datacenter, proxy.mesh_gateway.mode)
-    hop = hop.works(f"The sidecar accepts the call on port {upstream.local_bind_port}.")
+    address = upstream.local_bind_socket_path or f"port {upstream.local_bind_port}"
+    hop = hop.works(f"The sidecar accepts the call on {address}.")
     for setting in ("envoy_listener_json", "envoy_cluster_json"):
         if Settings(upstream.config).text(setting):
             reason = f"The upstream sets {setting}, which may send the call anywhere."

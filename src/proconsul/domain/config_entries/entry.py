@@ -8,17 +8,20 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import islice
-from typing import Annotated, Self
+from typing import Annotated, Self, TypeVar
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import GoStruct, Uint64
 from proconsul.domain.definitions import multierror
 from proconsul.domain.errors import DomainError
-from proconsul.domain.fields import Tag
+from proconsul.domain.fields import Tag, tagged
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote as quote
+
+E = TypeVar("E", bound="ConfigEntry")
 
 WILDCARD = "*"
 DEFAULT_NAMESPACE = "default"
@@ -106,6 +109,20 @@ class ConfigEntry(_LastFields, frozen=True, gc=False):
     def repeated_names(self) -> Iterator[tuple[str, str]]:
         """Yields (field, value) of the strings that a response may repeat for each upstream or target."""
         yield "Name", self.name
+
+
+def unset_if_empty(entry: E) -> E:
+    """Unsets the later fields that have Go's zero value, so that they stay out of the log."""
+    empty = {
+        field.name: UNSET
+        for field in tagged(type(entry), Tag.AFTER_CONSUL_1_8)
+        if field.default is UNSET
+        # An empty struct stays if JSON shows the difference.
+        and (
+            not (value := getattr(entry, field.name)) or (field.to_json and value == type(value)())
+        )
+    }
+    return replace(entry, **empty)
 
 
 def meta_problems(meta: dict[str, str] | None) -> Iterator[str]:

@@ -21,6 +21,7 @@ from proconsul.domain.config_entries.ingress_gateway import (
     IngressListener,
     IngressService,
 )
+from proconsul.domain.config_entries.mesh import MESH, MeshConfigEntry
 from proconsul.domain.config_entries.proxy_defaults import (
     PROXY_CONFIG_GLOBAL,
     PROXY_DEFAULTS,
@@ -71,6 +72,7 @@ __all__ = [
     "ENTRY_TYPES",
     "INGRESS_GATEWAY",
     "LATER_KINDS",
+    "MESH",
     "PROXY_CONFIG_GLOBAL",
     "PROXY_DEFAULTS",
     "SERVICE_DEFAULTS",
@@ -89,6 +91,7 @@ __all__ = [
     "IngressListener",
     "IngressService",
     "LinkedService",
+    "MeshConfigEntry",
     "ProxyConfigEntry",
     "ServiceConfigEntry",
     "ServiceFailoverConfigEntry",
@@ -113,6 +116,7 @@ __all__ = [
 ENTRY_TYPES: dict[str, type[ConfigEntry]] = {
     struct.KIND: struct
     for struct in (
+        MeshConfigEntry,
         ProxyConfigEntry,
         ServiceConfigEntry,
         ServiceResolverConfigEntry,

@@ -10,9 +10,10 @@ from __future__ import annotations
 from typing import Any, Self
 
 import msgspec
-from msgspec import Raw, field
+from msgspec import UNSET, Raw, UnsetType, field
 from typing_extensions import override
 
+from proconsul.domain.access_logs import AccessLogs
 from proconsul.domain.base import (
     GoStruct,
     SelfMarshalled,
@@ -268,6 +269,7 @@ class _ServiceConfigBody(QueryMeta, frozen=True):
     upstream_id_configs: list[UpstreamConfig] | None = field(default=None, name="UpstreamIDConfigs")
     mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
     expose: ExposeConfig = ExposeConfig()
+    access_logs: AccessLogs | UnsetType = UNSET
 
 
 class ServiceConfigResponse(_Response, frozen=True, gc=False):
@@ -278,6 +280,7 @@ class ServiceConfigResponse(_Response, frozen=True, gc=False):
     upstream_id_configs: list[UpstreamConfig] | None = None
     mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
     expose: ExposeConfig = ExposeConfig()
+    access_logs: AccessLogs | UnsetType = UNSET
 
     @override
     def to_wire(self) -> bytes:

@@ -5,13 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Annotated, Any, Self
 
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 from typing_extensions import override
 
+from proconsul.domain.access_logs import AccessLogs
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.catalog import ExposeConfig, MeshGatewayConfig
-from proconsul.domain.config_entries.entry import ConfigEntry, ConfigEntryError
-from proconsul.domain.fields import Tag
+from proconsul.domain.catalog import ExposeConfig, MeshGatewayConfig, TransparentProxyConfig
+from proconsul.domain.config_entries.entry import ConfigEntry, ConfigEntryError, unset_if_empty
+from proconsul.domain.fields import Tag, ToJson
+from proconsul.domain.json_view import object_view
 from proconsul.domain.validate import free_form_problem
 from proconsul.util.goquote import go_quote as quote
 
@@ -26,14 +29,22 @@ class ProxyConfigEntry(ConfigEntry, frozen=True, gc=False):
     IN_CONSUL_1_8 = True
 
     config: Annotated[dict[str, Any] | None, Tag.KEEP_EMPTY] = None
+    transparent_proxy: Annotated[
+        TransparentProxyConfig | UnsetType,
+        Tag.AFTER_CONSUL_1_8 | Tag.KEEP_EMPTY,
+        ToJson(object_view),
+    ] = UNSET
     mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
     expose: ExposeConfig = ExposeConfig()
+    access_logs: Annotated[
+        AccessLogs | UnsetType, Tag.AFTER_CONSUL_1_8 | Tag.KEEP_EMPTY, ToJson(object_view)
+    ] = UNSET
 
     @override
     def normalize(self) -> Self:
         if self.name not in ("", PROXY_CONFIG_GLOBAL):
             raise ConfigEntryError(f'invalid name ({quote(self.name)}), only "global" is supported')
-        return replace(super().normalize(), name=PROXY_CONFIG_GLOBAL)
+        return replace(unset_if_empty(super().normalize()), name=PROXY_CONFIG_GLOBAL)
 
     @override
     def problems(self) -> Iterator[str]:
@@ -41,6 +52,8 @@ class ProxyConfigEntry(ConfigEntry, frozen=True, gc=False):
         # The configuration may be missing, but must not contain null values
         if self.config and (odd := free_form_problem(self.config, "Config", nulls=False)):
             yield odd
+        if self.access_logs:
+            yield from self.access_logs.problems()
 
     @override
     def can_read(self, authorizer: Authorizer) -> bool:

@@ -5,16 +5,28 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Annotated, Any, Self
 
+from msgspec import UNSET, UnsetType, field
 from msgspec.structs import replace
 from typing_extensions import override
 
-from proconsul.domain.catalog import ExposeConfig, MeshGatewayConfig
-from proconsul.domain.config_entries.entry import ConfigEntry
+from proconsul.domain.base import Int64
+from proconsul.domain.catalog import ExposeConfig, MeshGatewayConfig, TransparentProxyConfig
+from proconsul.domain.config_entries.entry import ConfigEntry, unset_if_empty
 from proconsul.domain.config_entries.proxy_defaults import ProxyConfigEntry, default_protocol
-from proconsul.domain.fields import Tag
+from proconsul.domain.config_entries.upstream_config import UpstreamConfiguration, balance_problems
+from proconsul.domain.fields import Tag, ToJson
+from proconsul.domain.json_view import object_view
 from proconsul.util.gocase import go_lower
 
 SERVICE_DEFAULTS = "service-defaults"
+_PROXY_SETTINGS = (
+    "max_inbound_connections",
+    "local_connect_timeout_ms",
+    "local_request_timeout_ms",
+    "balance_inbound_connections",
+    "max_request_headers_kb",
+)
+_LaterNumber = Annotated[Int64 | UnsetType | None, Tag.AFTER_CONSUL_1_8]
 
 
 class ServiceConfigEntry(ConfigEntry, frozen=True, gc=False):
@@ -24,13 +36,46 @@ class ServiceConfigEntry(ConfigEntry, frozen=True, gc=False):
     IN_CONSUL_1_8 = True
 
     protocol: Annotated[str, Tag.KEEP_EMPTY] = ""
+    transparent_proxy: Annotated[
+        TransparentProxyConfig | UnsetType,
+        Tag.AFTER_CONSUL_1_8 | Tag.KEEP_EMPTY,
+        ToJson(object_view),
+    ] = UNSET
     mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
     expose: ExposeConfig = ExposeConfig()
     external_sni: str = ""
+    upstream_config: Annotated[UpstreamConfiguration | UnsetType | None, Tag.AFTER_CONSUL_1_8] = (
+        UNSET
+    )
+    max_inbound_connections: _LaterNumber = UNSET
+    local_connect_timeout_ms: _LaterNumber = UNSET
+    local_request_timeout_ms: _LaterNumber = UNSET
+    balance_inbound_connections: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = UNSET
+    max_request_headers_kb: _LaterNumber = field(default=UNSET, name="MaxRequestHeadersKB")
+
+    def proxy_config(self) -> dict[str, Any]:
+        """Returns the fields that become settings of the same name in the `config` of a proxy."""
+        return {name: value for name in _PROXY_SETTINGS if (value := getattr(self, name))}
 
     @override
     def normalize(self) -> Self:
-        return replace(super().normalize(), protocol=go_lower(self.protocol))
+        return replace(
+            unset_if_empty(super().normalize()),
+            protocol=go_lower(self.protocol),
+            upstream_config=self.upstream_config.normalize() if self.upstream_config else UNSET,
+        )
+
+    @override
+    def problems(self) -> Iterator[str]:
+        yield from super().problems()
+        yield from balance_problems(
+            "balance_inbound_connections", self.balance_inbound_connections or ""
+        )
+        for name, value in self.proxy_config().items():
+            if isinstance(value, int) and value < 0:
+                yield f"{name} cannot be negative"
+        if self.upstream_config:
+            yield from self.upstream_config.problems()
 
     @override
     def linked_names(self) -> Iterator[tuple[str, str]]:
@@ -42,6 +87,9 @@ class ServiceConfigEntry(ConfigEntry, frozen=True, gc=False):
         yield "Protocol", self.protocol
         yield "ExternalSNI", self.external_sni
         yield "Mode", self.mesh_gateway.mode
+        if central := self.upstream_config:
+            for upstream in filter(None, (central.defaults, *(central.overrides or ()))):
+                yield from (("Name", upstream.name), ("Protocol", upstream.protocol))
 
 
 def protocol_of(defaults: ServiceConfigEntry | None, proxy: ProxyConfigEntry | None) -> str:

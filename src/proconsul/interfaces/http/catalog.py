@@ -181,6 +181,7 @@ def service_request(api: HttpApi, req: ApiRequest) -> ServiceSpecificRequest:
         node_meta_filters=meta_filters(req),
         service_tags=tags,
         tag_filter=tags is not None,
+        merge_central_config="merge-central-config" in req.params or msgspec.UNSET,
         **options,
     )
 
@@ -188,7 +189,11 @@ def service_request(api: HttpApi, req: ApiRequest) -> ServiceSpecificRequest:
 def node_request(api: HttpApi, req: ApiRequest) -> NodeSpecificRequest:
     """Returns the RPC request that all reads about one node use."""
     options = query_options(req, api.config)
-    return NodeSpecificRequest(node=req.required_rest("Missing node name"), **options)
+    return NodeSpecificRequest(
+        node=req.required_rest("Missing node name"),
+        merge_central_config="merge-central-config" in req.params or msgspec.UNSET,
+        **options,
+    )
 
 
 def node(api: HttpApi, req: ApiRequest) -> HandlerResult:

@@ -85,6 +85,8 @@ class Subscriptions:
         self._target: ResourceSet | None = None
         self._unsent: set[str] = set()
         """The types that may have something left to send. A change mostly concerns one type."""
+        self._refused_listeners: set[str] = set()
+        """The versions of the listeners that are replaced by their fallbacks."""
         self._last_nonce = 0
         self._entrance_deadline: float | None = None
 
@@ -92,9 +94,21 @@ class Subscriptions:
         """Sets the resources that the proxy should have from now on."""
         self._target = target
         for url, state in self._types.items():
-            if state.target != (resources := target.of_type(url)):
+            resources = target.of_type(url)
+            if url == LISTENER and self._refused_listeners:
+                resources = self._with_fallbacks(resources)
+            if state.target != resources:
                 state.retarget(resources)
                 self._unsent.add(url)
+
+    def _with_fallbacks(self, listeners: Mapping[str, XdsResource]) -> dict[str, XdsResource]:
+        """Also forgets the refusals of listeners that have changed since."""
+        self._refused_listeners &= {listener.version for listener in listeners.values()}
+        return dict(listeners) | {
+            name: listener.fallback
+            for name, listener in listeners.items()
+            if listener.fallback and listener.version in self._refused_listeners
+        }
 
     @property
     def is_idle(self) -> bool:
@@ -151,6 +165,9 @@ class Subscriptions:
         state.refused.update(name for name in names if name in state.sent)
         if (middle := len(names) // 2) and len(state.halves) < HALVES_MAX:
             state.halves += (names[middle:], names[:middle])
+        if request.type_url == LISTENER and len(names) == 1 and self._target is not None:
+            self._refused_listeners.add(state.sent.get(names[0], ""))
+            self.update(self._target)
         return XdsNack(request.type_url, request.error, names + removed)
 
     def get_timer(self) -> float | None:

@@ -27,6 +27,11 @@ from proconsul.server.acl.filtering import (
     sees_service,
     visible_name,
 )
+from proconsul.server.catalog.central_config import (
+    merge_rows,
+    merge_service,
+    merge_service_node,
+)
 from proconsul.server.catalog.coordinates import Coordinates
 from proconsul.server.catalog.gateways import Gateways
 from proconsul.server.catalog.health import HealthEndpoints, wanted_tags
@@ -150,15 +155,22 @@ class Catalog:
             return c.IndexedServiceNodes()
         wanted = await load_filter(request.filter, c.ServiceNode)
         catalog, name = self._context.store.catalog, request.service_name
-        query = select_rows(
-            fetch=lambda: catalog.service_nodes(
+
+        def fetch() -> Steps[QueryResult[list[c.ServiceNode]]]:
+            found = yield from catalog.service_nodes(
                 name and visible_name(name, authorizer, catalog.spellings),
                 tags=wanted_tags(request),
                 address=request.service_address,
                 node_meta=request.node_meta_filters,
                 connect=request.connect,
                 readable=readable_services(authorizer),
-            ),
+            )
+            if request.merge_central_config:
+                return (yield from merge_rows(self._context.store, found, merge_service_node))
+            return found
+
+        query = select_rows(
+            fetch=fetch,
             visible=None if authorizer.is_unrestricted() else partial(sees_row, authorizer),
             wanted=wanted,
             build=lambda rows: {"service_nodes": near(self._context, request.source, rows)},
@@ -206,6 +218,11 @@ class Catalog:
             allowed = yield from filter_rows(
                 services, lambda row: sees_service(authorizer, row.service)
             )
+            if request.merge_central_config:
+                rows = QueryResult(index, allowed, watch)
+                index, allowed, watch = yield from merge_rows(
+                    self._context.store, rows, merge_service
+                )
             shown = yield from wanted.select(allowed)
             # null if the node has no services, an empty list if all of them are hidden or filtered out
             some = shown if services or request.filter else None

@@ -20,6 +20,10 @@ from proconsul.server.acl.filtering import (
     sees_row,
     visible_name,
 )
+from proconsul.server.catalog.central_config import (
+    merge_instance,
+    merge_rows,
+)
 from proconsul.server.catalog.near import near
 from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import ScanResult
@@ -122,6 +126,9 @@ class HealthEndpoints:
                     rows, lambda row: meta <= (row.node.meta or {}).items()
                 )
             rows = yield from allowed_instances(rows, authorizer)
+            if request.merge_central_config:
+                found = QueryResult(index, rows, watch)
+                index, rows, watch = yield from merge_rows(store, found, merge_instance)
             rows = yield from wanted.select(rows)
             rows = near(self._context, request.source, rows, lambda row: row.node.node)
             result = QueryResult(index, {"nodes": rows}, watch)

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
+from msgspec import UNSET
+
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.domain.catalog import (
@@ -178,6 +180,7 @@ def alive(member: Member, store: Store, datacenter: str) -> RegisterRequest | No
         service=service,
         check=serf_check(member.name, PASSING),
         tagged_addresses=node.tagged_addresses if node is not None else None,
+        locality=node.locality if node is not None else UNSET,
         node_meta=node.meta if node is not None else None,
         # the agent may register its node before this is applied, and it knows more
         skip_node_update=not has_moved,

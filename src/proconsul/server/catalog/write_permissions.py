@@ -150,7 +150,13 @@ def _changes_node(request: c.RegisterRequest, node: c.Node) -> bool:
     """Returns True if the node changes. Agents repeat it with every service, which needs no permission."""
     if request.skip_node_update:
         return False
-    given = (request.id, request.node, request.address, request.datacenter)
+    given = (
+        request.id,
+        request.node,
+        request.address,
+        request.datacenter,
+        request.locality or None,
+    )
     maps = (request.tagged_addresses or {}, request.node_meta or {})
-    known = (node.id, node.node, node.address, node.datacenter)
+    known = (node.id, node.node, node.address, node.datacenter, node.locality or None)
     return given != known or maps != (node.tagged_addresses or {}, node.meta or {})

@@ -19,7 +19,7 @@ from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries import messages as ce
 from proconsul.domain.config_entries.entry import ConfigEntryError
 from proconsul.domain.config_entries.forms import make
-from proconsul.domain.config_entries.proxy_defaults import default_protocol
+from proconsul.domain.config_entries.resolve import resolve
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.rpc import methods
@@ -187,54 +187,17 @@ class ConfigEntries:
     async def resolve_service(
         self, request: m.ServiceConfigRequest, call: Call
     ) -> ce.ServiceConfigResponse:
-        """Returns the settings for a service's proxy, and the protocols of its upstreams."""
+        """Returns the settings for a service's proxy and its upstreams."""
         require(call.authorizer.service_read(request.name))
 
         def build(service: c.ServiceConfigEntry | None) -> dict[str, Any]:
             require(service is None or service.can_read(call.authorizer))
-            return self._resolved(request, service)
+            return resolve(request, self._context.store.config_entries.find)
 
         query = partial(
             self._context.store.config_entries.of_type, c.ServiceConfigEntry, request.name
         )
         return await read(self._context, request, query, build, ce.ServiceConfigResponse)
-
-    def _resolved(
-        self, request: m.ServiceConfigRequest, service: c.ServiceConfigEntry | None
-    ) -> dict[str, Any]:
-        entries = self._context.store.config_entries
-        found = entries.of_type(c.ProxyConfigEntry, c.PROXY_CONFIG_GLOBAL).value
-        proxy = found or c.ProxyConfigEntry()
-        names = [row.id for row in request.upstream_ids or ()] or list(request.upstreams or ())
-        upstreams: dict[str, dict[str, Any]] = {}
-        default = default_protocol(proxy)
-        for name in dict.fromkeys(names):
-            defaults = entries.find(c.SERVICE_DEFAULTS, name)
-            own = defaults.protocol if isinstance(defaults, c.ServiceConfigEntry) else ""
-            if (protocol := own or default) is not None:
-                upstreams[name] = {"protocol": protocol}
-        fields = _overlaid(proxy, service or c.ServiceConfigEntry())
-        if request.upstream_ids:
-            by_id = [ce.UpstreamConfig(m.ServiceId(name), upstreams[name]) for name in upstreams]
-            return {**fields, "upstream_id_configs": by_id or None}
-        return {**fields, "upstream_configs": upstreams or None}
-
-
-def _overlaid(proxy: c.ProxyConfigEntry, service: c.ServiceConfigEntry) -> dict[str, Any]:
-    """Returns the settings of all proxies, replaced by the service's own where it has some."""
-    config = proxy.config
-    if protocol := service.protocol or default_protocol(proxy):
-        config = {key: value for key, value in (config or {}).items() if key.lower() != "protocol"}
-        config["protocol"] = protocol
-    return {
-        "proxy_config": config,
-        "expose": replace(
-            proxy.expose,
-            checks=proxy.expose.checks or service.expose.checks,
-            paths=service.expose.paths or proxy.expose.paths,
-        ),
-        "mesh_gateway": service.mesh_gateway if service.mesh_gateway.mode else proxy.mesh_gateway,
-    }
 
 
 def config_entries(context: ServerContext) -> Subsystem:

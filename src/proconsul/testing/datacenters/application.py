@@ -1,4 +1,4 @@
-"""The program behind the services of a world: `python application.py NAME ADDRESS PORT`.
+"""The program behind the services of a world: `python application.py NAME ADDRESS PORT`, or `NAME SOCKET`.
 
 It answers every HTTP request with its name and the request, as JSON. To the mesh it is a TCP service, unless
 a setting says otherwise. It imports only the standard library, so that it starts quickly.
@@ -14,9 +14,10 @@ import sys
 import threading
 
 
-def serve(name: str, address: tuple[str, int]) -> None:
+def serve(name: str, address: tuple[str, int] | str) -> None:
     """Answers until the process ends. Connections stay open between requests."""
-    with socket.create_server(address) as listener:
+    family = socket.AF_UNIX if isinstance(address, str) else socket.AF_INET
+    with socket.create_server(address, family=family) as listener:
         while True:
             threading.Thread(
                 target=_respond, args=(name, listener.accept()[0]), daemon=True
@@ -35,4 +36,4 @@ def _respond(name: str, connection: socket.socket) -> None:
 
 
 if __name__ == "__main__":
-    serve(sys.argv[1], (sys.argv[2], int(sys.argv[3])))
+    serve(sys.argv[1], (sys.argv[2], int(sys.argv[3])) if sys.argv[3:] else sys.argv[2])

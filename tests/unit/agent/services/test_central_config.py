@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 from services_support import tokens
 
-from proconsul.agent.services.central_config import CentralConfig, merged
+from proconsul.agent.services.central_config import CentralConfig
 from proconsul.domain.catalog import (
     ConnectProxyConfig,
     ExposeConfig,
@@ -20,6 +20,7 @@ from proconsul.domain.catalog import (
     Upstream,
 )
 from proconsul.domain.config_entries.messages import ServiceConfigResponse, UpstreamConfig
+from proconsul.domain.config_entries.resolve import merged
 from proconsul.domain.mesh_requests import ServiceConfigRequest, ServiceId
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method

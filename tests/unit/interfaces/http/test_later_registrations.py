@@ -19,14 +19,12 @@ def test_a_registration_for_later_versions_is_taken(caplog: pytest.LogCaptureFix
     ((_, (definition, _)),) = agent.calls
     assert definition.service.port == 80
     assert definition.checks[0].tcp_use_tls
-    (warning,) = caplog.messages
-    assert "locality (" in warning
-    assert "access_logs" not in warning
+    assert definition.service.locality.region == "eu"
+    assert not definition.service.proxy.access_logs
+    assert not caplog.messages
 
 
-@pytest.mark.parametrize(
-    "fields", [{"Partition": "team-a"}, {"SocketPath": "/run/web"}, {"Nonsense": 1}]
-)
+@pytest.mark.parametrize("fields", [{"Partition": "team-a"}, {"Nonsense": 1}])
 def test_what_would_do_less_than_it_says_is_refused(fields: dict[str, object]) -> None:
     api, _ = make()
     answer = put(api, "/v1/agent/service/register", {"Name": "web", **fields})

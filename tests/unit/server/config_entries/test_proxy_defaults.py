@@ -8,11 +8,11 @@ import pytest
 from http_asking import ask, make
 from why_support import Datacenter
 
-from proconsul.agent.services.central_config import merged
 from proconsul.domain.catalog import ConnectProxyConfig, NodeService
 from proconsul.domain.config_entries.entry import ConfigEntryError
 from proconsul.domain.config_entries.kinds import ProxyConfigEntry
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.config_entries.resolve import merged
 from proconsul.domain.mesh_requests import ServiceConfigRequest
 from proconsul.rpc import methods
 

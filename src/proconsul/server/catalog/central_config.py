@@ -1,0 +1,52 @@
+"""`?merge-central-config`: completes proxies when they are read, for those that have no agent to do it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from msgspec.structs import replace
+
+from proconsul.domain import catalog as c
+from proconsul.domain.config_entries.kinds import PROXY_CONFIG_GLOBAL, PROXY_DEFAULTS
+from proconsul.domain.config_entries.messages import ServiceConfigResponse
+from proconsul.domain.config_entries.resolve import (
+    Find,
+    merged,
+    request_for,
+    resolve,
+    takes_defaults,
+)
+from proconsul.state.store import Store
+from proconsul.state.watch import QueryResult
+from proconsul.util.steps import Steps
+
+T = TypeVar("T")
+
+
+def merge_rows(
+    store: Store, result: QueryResult[list[T]], merge: Callable[[T, Find], T]
+) -> Steps[QueryResult[list[T]]]:
+    """Applies one of the functions below to each row. A blocking query also ends when an entry changes."""
+    index, _, watch = store.config_entries.get(PROXY_DEFAULTS, PROXY_CONFIG_GLOBAL)
+    rows = []
+    for row in result.value:
+        rows.append(merge(row, store.config_entries.find))
+        yield
+    return QueryResult(max(index, result.index), rows, watch.merged(result.watch))
+
+
+def merge_service(service: c.NodeService, find: Find) -> c.NodeService:
+    if not takes_defaults(service):
+        return service
+    return merged(service, ServiceConfigResponse(**resolve(request_for(service), find)))
+
+
+def merge_instance(row: c.CheckServiceNode, find: Find) -> c.CheckServiceNode:
+    return replace(row, service=merge_service(row.service, find))
+
+
+def merge_service_node(row: Any, find: Find) -> Any:
+    """`row` is a `ServiceNode`, whose copied fields are unknown to type checkers."""
+    service = c.NodeService(row.service_kind, service=row.service_name, proxy=row.service_proxy)
+    return replace(row, service_proxy=merge_service(service, find).proxy)
