@@ -94,7 +94,12 @@ def test_every_type_was_captured() -> None:
     types = {
         entry.data[0] & ~IGNORE_UNKNOWN_TYPE_FLAG for entry in COMMANDS if not entry.extensions
     }
-    assert types == set(MessageType) - NOT_WRITTEN - {MessageType.SERVICE_INTENTIONS}
+    unknown_to_1_8 = {
+        MessageType.SERVICE_INTENTIONS,
+        MessageType.SYSTEM_METADATA,
+        MessageType.RECORD,
+    }
+    assert types == set(MessageType) - NOT_WRITTEN - unknown_to_1_8
     assert sum(bool(entry.extensions) for entry in COMMANDS) > 1, "a command in chunks"
 
 
