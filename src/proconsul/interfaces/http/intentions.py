@@ -22,6 +22,7 @@ from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
+from proconsul.util.unsupported import explain_field, names_other_tenant
 
 _NOT_SET = {"hash": ".Hash", "createdat": ".CreatedAt", "updatedat": ".UpdatedAt"}
 """Fields that a request may contain as text, but that have no effect."""
@@ -59,6 +60,9 @@ async def _create(api: HttpApi, req: ApiRequest) -> Response:
 def _decode(body: bytes) -> ixn.Intention:
     value = parse_json(body)
     if isinstance(value, dict):
+        for key, item in value.items():
+            if names_other_tenant(key, item):  # other errors of decoding are a 500 here
+                raise bad_request(f"Bad request: {key} - {explain_field(key)}")
         for key in [key for key in value if key.lower() in _NOT_SET]:
             if not isinstance(item := value.pop(key), str | None):
                 raise type_mismatch(item, _NOT_SET[key.lower()], "string")
