@@ -12,6 +12,12 @@ from proxy_support import chain_of
 
 from proconsul.domain.catalog import ExposePath, ServiceName
 from proconsul.domain.config_entries import kinds
+from proconsul.domain.config_entries.ingress_tls import GatewayTLSConfig
+from proconsul.domain.config_entries.kinds import (
+    IngressGatewayConfigEntry,
+    IngressListener,
+    IngressService,
+)
 from proconsul.domain.gateways import GatewayService
 from proconsul.domain.intention_permissions import IntentionHTTPPermission, IntentionPermission
 from proconsul.envoy.assembly import Assembly
@@ -117,7 +123,9 @@ def test_sidecars_and_the_other_gateways_get_valid_resources(tmp_path: Path, pro
         exposed,
     )
     direct = {"db": upstream_of(protocol, through_gateways=False)}
-    ingress = IngressGatewaySnapshot(trust, leaf, ("127.0.0.1",), True, (link,), direct)
+    listener = IngressListener(link.port, link.protocol, [IngressService(link.service.name)])
+    entry = IngressGatewayConfigEntry(tls=GatewayTLSConfig(enabled=True), listeners=[listener])
+    ingress = IngressGatewaySnapshot(trust, leaf, ("127.0.0.1",), entry, (link,), direct)
     external = ExternalService(
         link, leaf, protocol, access, {"": (ClusterEndpoint("db.example", 1),), "v1": ()}
     )

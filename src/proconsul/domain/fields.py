@@ -14,10 +14,11 @@ from collections.abc import Callable
 from enum import Flag, auto
 from functools import cache, reduce
 from operator import or_
-from typing import Annotated, Any, NamedTuple, TypeVar, cast, get_args, get_origin
+from typing import Annotated, Any, NamedTuple, TypeAlias, TypeVar, cast, get_args, get_origin
 
 import msgspec
 
+T = TypeVar("T")
 S = TypeVar("S", bound=msgspec.Struct)
 
 RAFT_INDEXES = ("create_index", "modify_index")
@@ -53,6 +54,10 @@ class Tag(Flag):
     AFTER_CONSUL_1_8 = auto()
     """Consul 1.8 lacks the field. Files in the data directory omit its default value, and a leader refuses
     other values while such a server is in Raft (`domain.later_use`)."""
+
+
+Later: TypeAlias = Annotated[T | msgspec.UnsetType | None, Tag.OMIT_EMPTY | Tag.AFTER_CONSUL_1_8]
+"""An optional field that Consul 1.8 lacks. With the default `UNSET`, msgpack omits it too."""
 
 
 class ToJson(NamedTuple):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable
-from typing import Annotated, Any
+from typing import Annotated
 
 from msgspec import UNSET, Raw, UnsetType, field
 from msgspec.structs import replace
@@ -17,11 +17,14 @@ from proconsul.domain import intention_permissions
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import NIL, GoStruct, Int64, Uint64, bytes_of, raw_bytes
 from proconsul.domain.config_entries.entry import META_VALUE_LENGTH_MAX, meta_problems
-from proconsul.domain.config_entries.kinds import ServiceIntentionsConfigEntry
+from proconsul.domain.config_entries.kinds import (
+    JWTProviderConfigEntry,
+    ServiceIntentionsConfigEntry,
+)
 from proconsul.domain.definitions import multierror
 from proconsul.domain.errors import DomainError
 from proconsul.domain.fields import Tag
-from proconsul.domain.intention_permissions import IntentionPermission
+from proconsul.domain.intention_permissions import IntentionJWTRequirement, IntentionPermission
 from proconsul.domain.mesh_requests import IntentionMatchEntry
 from proconsul.domain.options import QueryMeta, WriteRequest
 from proconsul.util.gocase import go_lower
@@ -76,8 +79,8 @@ class Intention(GoStruct, frozen=True, gc=False):
     source_sameness_group: Annotated[str | UnsetType, Tag.OMIT_EMPTY | Tag.NO_FILTER] = UNSET
     source_partition: Annotated[str | UnsetType, Tag.OMIT_EMPTY | Tag.NO_FILTER] = UNSET
     destination_partition: Annotated[str | UnsetType, Tag.OMIT_EMPTY | Tag.NO_FILTER] = UNSET
-    jwt: Annotated[dict[str, Any] | UnsetType | None, Tag.OMIT_EMPTY | Tag.NO_FILTER] = field(
-        default=UNSET, name="JWT"
+    jwt: Annotated[IntentionJWTRequirement | UnsetType | None, Tag.OMIT_EMPTY | Tag.NO_FILTER] = (
+        field(default=UNSET, name="JWT")
     )
 
     @property
@@ -89,8 +92,6 @@ class Intention(GoStruct, frozen=True, gc=False):
     @property
     def unsupported_condition(self) -> str:
         """The field that cannot be evaluated here, or "". With one, the intention denies its source."""
-        if self.jwt:
-            return "JWT"
         if self.source_sameness_group:
             return "SamenessGroup"
         return "" if self.source_type in ("", SOURCE_CONSUL) else "SourceType"
@@ -154,6 +155,9 @@ class IndexedIntentionMatches(QueryMeta, frozen=True, gc=False):
     matches: list[list[Intention] | None] | None = None
     removed_datacenters: tuple[str, ...] | UnsetType = UNSET
     """Their services are denied regardless of the intentions. Consul does not have this field."""
+    jwt_providers: list[JWTProviderConfigEntry] | UnsetType = UNSET
+    """The providers that the matches name, so that a proxy gets both at once. Those that the caller may not
+    read have only their name. Consul does not have this field."""
 
 
 class IntentionRequest(WriteRequest, frozen=True, gc=False):
@@ -171,6 +175,7 @@ def without_later_fields(intention: Intention) -> Intention:
     if intention.is_foreign or intention.source_sameness_group or intention.jwt:
         raise InvalidIntentionError(
             "intentions with cluster peers, partitions or JWT are not supported"
+            + (" here: set JWT in the service-intentions entry" if intention.jwt else "")
         )
     return replace(intention, **dict.fromkeys(LATER_FIELDS, UNSET))
 
@@ -312,4 +317,4 @@ def decides(intention: Intention, namespace: str, name: str) -> bool | None:
         or intention.source_name not in (WILDCARD, name)
     ):
         return None
-    return intention.action == ALLOW and not intention.unsupported_condition
+    return intention.action == ALLOW and not (intention.jwt or intention.unsupported_condition)

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from proconsul.domain import intention as ixn
 from proconsul.domain.config_entries.kinds import ServiceIntentionsConfigEntry, SourceIntention
 from proconsul.domain.intention import Intention
+from proconsul.domain.intention_permissions import EVERY_REQUEST, IntentionJWTRequirement
 from proconsul.util.gocase import go_lower
 
 _ID_NAMESPACE = uuid.UUID("5f0c1e52-7b0d-4c56-9a53-1d6f3b8e2a47")
@@ -44,11 +45,19 @@ def intention_of(entry: ServiceIntentionsConfigEntry, source: SourceIntention) -
         source_sameness_group=source.sameness_group or UNSET,
         source_partition=source.partition or UNSET,
         destination_partition=entry.partition or UNSET,
-        jwt=entry.jwt or UNSET,
     )
     if intention.unsupported_condition:
         intention = replace(intention, action=ixn.DENY, permissions=UNSET)
+    if entry.jwt and entry.jwt.providers:
+        intention = _requiring(intention, entry.jwt)
     return ixn.with_hash(ixn.completed(intention))
+
+
+def _requiring(intention: Intention, jwt: IntentionJWTRequirement) -> Intention:
+    """Adds a token requirement. `allow` becomes a permission, so that readers that skip both deny."""
+    if intention.action == ixn.ALLOW:
+        return replace(intention, jwt=jwt, action=ixn.DENY, permissions=[EVERY_REQUEST])
+    return replace(intention, jwt=jwt)
 
 
 def intentions_of(entry: ServiceIntentionsConfigEntry) -> list[Intention]:
@@ -69,8 +78,16 @@ def source_of(intention: Intention) -> SourceIntention:
     )
 
 
-def merged(rows: Iterable[Intention], sources: Iterable[Intention]) -> list[Intention]:
-    """Returns the intentions that apply. A source hides the row between the same two services."""
+def merged(rows: Iterable[Intention], sources: list[Intention]) -> list[Intention]:
+    """Returns the intentions that apply. A source hides the row between the same two services.
+
+    An entry's JWT also binds the rows for its destination, since Consul would keep them in the entry.
+    """
+    required = {source.destination_name: source.jwt for source in sources if source.jwt}
+    rows = (
+        ixn.with_hash(_requiring(row, jwt)) if (jwt := required.get(row.destination_name)) else row
+        for row in rows
+    )
     by_sides = {row.sides: row for row in (*rows, *sources) if not row.is_foreign}
     return list(by_sides.values())
 
@@ -79,7 +96,8 @@ def as_rows(
     rows: Iterable[Intention], entries: Iterable[ServiceIntentionsConfigEntry]
 ) -> list[Intention]:
     """Returns both forms as rows that Consul 1.8 can store. Sources with permissions become denials."""
-    sources = [
-        replace(source, permissions=UNSET) for entry in entries for source in intentions_of(entry)
+    sources = [source for entry in entries for source in intentions_of(entry)]
+    return [
+        replace(row, permissions=UNSET, jwt=UNSET) if row.action == ixn.DENY else row
+        for row in merged(rows, sources)
     ]
-    return merged(rows, sources)

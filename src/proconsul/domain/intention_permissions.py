@@ -5,9 +5,9 @@ They follow `agent/structs/config_entry_intentions.go` of Consul 1.9 and later.
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Iterable
 
-from msgspec import field
+from msgspec import UnsetType, field
 
 from proconsul.domain.base import GoStruct
 from proconsul.domain.fields import Tag
@@ -64,6 +64,30 @@ class IntentionHTTPPermission(GoStruct, frozen=True, gc=False):
         )
 
 
+class IntentionJWTClaimVerification(GoStruct, frozen=True, gc=False):
+    """The claim at `path`, a list of nested keys, must be the string `value`."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
+    path: list[str] | None = None
+    value: str = ""
+
+
+class IntentionJWTProvider(GoStruct, frozen=True, gc=False):
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
+    name: str = ""
+    verify_claims: list[IntentionJWTClaimVerification] | None = None
+
+
+class IntentionJWTRequirement(GoStruct, frozen=True, gc=False):
+    """A request needs a valid token of one of the providers. Without providers, it needs none."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY
+
+    providers: list[IntentionJWTProvider] | None = None
+
+
 class IntentionPermission(GoStruct, frozen=True, gc=False):
     """Allows or denies the requests that match."""
 
@@ -71,8 +95,19 @@ class IntentionPermission(GoStruct, frozen=True, gc=False):
 
     action: str = ""
     http: IntentionHTTPPermission | None = None
-    jwt: dict[str, Any] | None = field(default=None, name="JWT")
-    """A write with it is refused. If a later Consul has stored it, the permission denies."""
+    jwt: IntentionJWTRequirement | None = field(default=None, name="JWT")
+    """A request that matches `http` is denied without such a token, whatever later permissions say."""
+
+
+EVERY_REQUEST = IntentionPermission(ALLOW, IntentionHTTPPermission(path_prefix="/"))
+
+
+def provider_names(
+    jwt: IntentionJWTRequirement | UnsetType | None, permissions: Iterable[IntentionPermission] = ()
+) -> set[str]:
+    """Returns the names of the `jwt-provider` entries in a requirement and in permissions."""
+    required = (jwt, *(permission.jwt for permission in permissions))
+    return {provider.name for jwt in required if jwt for provider in jwt.providers or ()}
 
 
 def precedence_of(source: tuple[str, str], destination: tuple[str, str]) -> int:

@@ -22,7 +22,7 @@ from typing import Annotated, Any, TypeAlias, cast, get_args, get_origin
 from msgspec import Raw, Struct
 
 from proconsul.domain.base import Int64, Uint64, bytes_of, is_nil, non_optional
-from proconsul.domain.fields import BYTE_FIELDS, Field, Tag, ToJson, declared_fields
+from proconsul.domain.fields import BYTE_FIELDS, Field, Later, Tag, ToJson, declared_fields
 from proconsul.domain.golang.json import free_form, number
 from proconsul.util.goduration import format_duration_ns
 from proconsul.wire.gotime import decode_time, format_time
@@ -31,6 +31,7 @@ View: TypeAlias = dict[str, Any]
 
 DurationString = Annotated[Int64, ToJson(format_duration_ns)]
 """Nanoseconds that are a string such as "1m30s" in JSON."""
+LaterDuration = Annotated[Later[Int64], ToJson(format_duration_ns), Tag.JSON_FIRST]
 
 _FUNCTIONS: dict[bool, dict[type, Callable[[Any], View]]] = {False: {}, True: {}}
 """The generated functions by `nulls` and struct. `functools.cache` would cost a small row 10% more."""

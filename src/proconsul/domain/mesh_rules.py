@@ -5,7 +5,7 @@ They are kept apart from the folder `envoy`, so that explaining a call does not 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import TypeAlias
 
 from msgspec.structs import replace
@@ -18,27 +18,58 @@ from proconsul.domain.discovery_chain.types import (
     DiscoveryTarget,
 )
 from proconsul.domain.intention import ALLOW, DENY, Intention
-from proconsul.domain.intention_permissions import IntentionPermission
+from proconsul.domain.intention_permissions import IntentionJWTRequirement, IntentionPermission
 
 Grant: TypeAlias = bool | tuple[IntentionPermission, ...]
 """A source may do everything, nothing, or what the first matching permission allows."""
+REQUIRE_JWT = "require a JWT for"
+"""An action that occurs only in grants. It denies the matching requests that lack the permission's token,
+and leaves the others to the next permission."""
 
 
-def grant_of(intention: Intention, *, default_allows: bool) -> Grant:
-    """Returns what an intention allows. The default policy applies to requests that match no permission."""
-    if intention.unsupported_condition:
+def grant_of(
+    intention: Intention, *, default_allows: bool, providers: Container[str] | None = None
+) -> Grant:
+    """Returns what an intention allows. The default policy applies to requests that match no permission.
+
+    `providers` are the names of the existing `jwt-provider` entries, if they are known.
+    """
+    if intention.unsupported_condition or not (intention.permissions or intention.action == ALLOW):
+        return False
+    required = _require(IntentionPermission(jwt=intention.jwt or None), providers)
+    if required and required[0].action == DENY:
         return False
     if not intention.permissions:
-        return intention.action == ALLOW
+        return (*required, IntentionPermission(ALLOW)) if required else True
+    own = (rule for wanted in intention.permissions for rule in _enforceable(wanted, providers))
     rest = (IntentionPermission(action=ALLOW),) if default_allows else ()
-    return (*map(_enforceable, intention.permissions), *rest)
+    return (*required, *own, *rest)
 
 
-def _enforceable(permission: IntentionPermission) -> IntentionPermission:
+def _enforceable(
+    permission: IntentionPermission, providers: Container[str] | None
+) -> list[IntentionPermission]:
     """Turns a permission that we cannot evaluate into a denial of all requests that it might match."""
     if permission.http is None or not permission.http.is_understood:
-        return IntentionPermission(DENY)
-    return replace(permission, action=DENY) if permission.jwt else permission
+        return [IntentionPermission(DENY)]
+    if permission.action != ALLOW:
+        return [IntentionPermission(DENY, permission.http)]
+    required = _require(permission, providers)
+    if required and required[0].action == DENY:
+        return required
+    return [*required, IntentionPermission(ALLOW, permission.http)]
+
+
+def _require(
+    permission: IntentionPermission, providers: Container[str] | None
+) -> list[IntentionPermission]:
+    """Returns the rule for a permission's JWT, if it has one. It is a denial if no provider exists."""
+    if not (named := permission.jwt and permission.jwt.providers):
+        return []
+    usable = [provider for provider in named if providers is None or provider.name in providers]
+    if not usable:
+        return [replace(permission, action=DENY)]
+    return [IntentionPermission(REQUIRE_JWT, permission.http, IntentionJWTRequirement(usable))]
 
 
 def health_of(node: CheckServiceNode, *, only_passing: bool = False) -> tuple[bool, int]:

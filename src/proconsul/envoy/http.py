@@ -5,7 +5,7 @@ Routes are always resources of their own (RDS), so that a change of them closes 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from envoy.config.route.v3 import route_components_pb2, route_pb2
@@ -17,7 +17,9 @@ from envoy.extensions.filters.network.http_connection_manager.v3 import (
     http_connection_manager_pb2 as manager_pb2,
 )
 
+from proconsul.domain.config_entries.kinds import JWTProviderConfigEntry
 from proconsul.envoy.clusters import duration
+from proconsul.envoy.jwt import jwt_filter
 from proconsul.envoy.listeners import network_filter
 from proconsul.envoy.names import UNREACHED_HEADER, stat_prefix
 from proconsul.envoy.resources import FROM_AGENT, XdsResource, pack
@@ -25,7 +27,14 @@ from proconsul.envoy.resources import FROM_AGENT, XdsResource, pack
 RBAC_FILTER = "envoy.filters.http.rbac"
 
 
-def http_filter(name: str, protocol: str, routes: str, *, is_guarded: bool = False) -> Any:
+def http_filter(
+    name: str,
+    protocol: str,
+    routes: str,
+    *,
+    is_guarded: bool = False,
+    providers: Sequence[JWTProviderConfigEntry] = (),
+) -> Any:
     """Returns a filter that follows the resource `routes`. Its statistics are named after `name`.
 
     A guarded filter denies every request that the RBAC rules in its routes do not allow.
@@ -37,6 +46,8 @@ def http_filter(name: str, protocol: str, routes: str, *, is_guarded: bool = Fal
         upgrade_configs=[{"upgrade_type": "websocket"}],
     )
     add = manager.http_filters.add
+    if providers:
+        add(**jwt_filter(providers))
     if is_guarded:
         add(name=RBAC_FILTER, typed_config=pack(rbac_pb2.RBAC(rules={})))
         manager.normalize_path.value = True  # else `/a/../admin` passes a rule (CVE-2024-10005)

@@ -18,11 +18,14 @@ from envoy.extensions.transport_sockets.tls.v3.common_pb2 import CertificateVali
 from msgspec import Struct
 from msgspec.structs import replace
 
+from proconsul.domain.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.envoy import tls
 from proconsul.envoy.assembly import Assembly
+from proconsul.envoy.balancing import balance_route
 from proconsul.envoy.clusters import duration
 from proconsul.envoy.http import RBAC_FILTER, http_filter, routes_resource, single_route
+from proconsul.envoy.jwt import keys_cluster
 from proconsul.envoy.listeners import network_filter, tcp_filter
 from proconsul.envoy.names import source_hint, stat_prefix
 from proconsul.envoy.rbac import ServiceAccess, allowed_identities, rules
@@ -55,7 +58,8 @@ class Inbound(Struct, frozen=True):
     bytes_max: int = RESOURCE_BYTES_MAX
     """The limit for the filter chains, and for the rules in the routes."""
     idle_timeout_ms: int | None = None
-    """How long an HTTP stream may be quiet. 0 is no limit."""
+    """How long an HTTP stream may be quiet. None and 0 leave the limit to the caller's route."""
+    balancer: LoadBalancer | None = None
 
 
 class _Guard(Struct, frozen=True):
@@ -78,6 +82,8 @@ def add_inbound(assembly: Assembly, inbound: Inbound) -> list[bytes]:
     The first chain enforces all intentions even without the others. If the rules cannot be built, all
     callers are denied, because Envoy keeps routes that are removed, and with them the earlier rules.
     """
+    for provider in inbound.access.providers:
+        assembly.add(f"the jwt-provider {provider.name}", keys_cluster, provider)
     if chains := _add_chains(assembly, f"the access to {inbound.cluster}", inbound):
         return chains
     closed = replace(inbound, access=ServiceAccess({}, others=False), bytes_max=RESOURCE_BYTES_MAX)
@@ -148,10 +154,18 @@ def _chains(
         raise ResourceTooLargeError
     if inbound.protocol in HTTP_PROTOCOLS:
         routes = [_guarded_routes(inbound, allowed)]
-        proxy = http_filter(inbound.name, inbound.protocol, inbound.cluster, is_guarded=True)
+        proxy = http_filter(
+            inbound.name,
+            inbound.protocol,
+            inbound.cluster,
+            is_guarded=True,
+            providers=inbound.access.providers,
+        )
     else:
         routes, statistics = [], stat_prefix(inbound.name, "tcp")
-        proxy = tcp_filter(statistics, inbound.cluster, inbound.connect_attempts)
+        proxy = tcp_filter(
+            statistics, inbound.cluster, inbound.connect_attempts, balancer=inbound.balancer
+        )
     chains, size = [], 0
     for guard in guards:
         chains.append(_chain(inbound, guard, proxy))
@@ -179,8 +193,9 @@ def _chain(inbound: Inbound, guard: _Guard, proxy: Any) -> bytes:
 def _guarded_routes(inbound: Inbound, allowed: bytes) -> XdsResource:
     """The rules are in the routes, where a change applies to the next request of every connection."""
     host = single_route(inbound.cluster, inbound.request_timeout_s)
-    if inbound.idle_timeout_ms is not None:
-        host.routes[0].route.idle_timeout.CopyFrom(duration(inbound.idle_timeout_ms / 1000))
+    action = host.routes[0].route
+    action.idle_timeout.CopyFrom(duration((inbound.idle_timeout_ms or 0) / 1000))
+    balance_route(action, inbound.balancer)
     guard = http_rbac_pb2.RBACPerRoute(rbac={"rules": RBAC.FromString(allowed)})
     host.typed_per_filter_config[RBAC_FILTER].CopyFrom(pack(guard))
     return routes_resource(inbound.cluster, [host])

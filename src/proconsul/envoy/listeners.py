@@ -16,6 +16,7 @@ from envoy.extensions.filters.network.direct_response.v3 import config_pb2 as di
 from envoy.extensions.filters.network.tcp_proxy.v3 import tcp_proxy_pb2
 from msgspec import Struct
 
+from proconsul.domain.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.envoy.assembly import Part
 from proconsul.envoy.clusters import BUFFER_BYTES_MAX, dead_peer_options, duration, socket_address
@@ -120,7 +121,14 @@ def network_filter(name: str, settings: Any) -> Any:
     )
 
 
-def tcp_filter(statistics: str, cluster: str, attempts: int, *, for_servers: bool = False) -> Any:
+def tcp_filter(
+    statistics: str,
+    cluster: str,
+    attempts: int,
+    *,
+    for_servers: bool = False,
+    balancer: LoadBalancer | None = None,
+) -> Any:
     """Returns the filter that passes connections on to a cluster."""
     first, longest = map(duration, SERVER_BACKOFF_S if for_servers else CONNECT_BACKOFF_S)
     proxy = tcp_proxy_pb2.TcpProxy(
@@ -129,13 +137,18 @@ def tcp_filter(statistics: str, cluster: str, attempts: int, *, for_servers: boo
         max_connect_attempts={"value": attempts},
         backoff_options={"base_interval": first, "max_interval": longest},
     )
+    if balancer and any(policy.source_ip for policy in balancer.hash_policies or ()):
+        proxy.hash_policy.add(source_ip={})
     return network_filter("tcp_proxy", proxy)
 
 
 def upstream_tcp_filter(name: str, chain: CompiledDiscoveryChain) -> Any:
     """Returns the filter that passes connections on to an upstream. Raises ValueError if it needs HTTP."""
     cluster = entry_cluster(chain, chain.start_node)
-    return tcp_filter(stat_prefix(f"upstream_{name}", "tcp"), cluster, attempts_of(chain))
+    balancer = (chain.nodes or {})[chain.start_node].load_balancer or None
+    return tcp_filter(
+        stat_prefix(f"upstream_{name}", "tcp"), cluster, attempts_of(chain), balancer=balancer
+    )
 
 
 def attempts_of(chain: CompiledDiscoveryChain) -> int:

@@ -16,16 +16,15 @@ from envoy.extensions.filters.network.direct_response.v3 import config_pb2 as di
 from envoy.extensions.filters.network.sni_cluster.v3 import sni_cluster_pb2
 from msgspec import Struct
 
+from proconsul.domain.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.gateway_banner import BANNER_NODE, Banner
 from proconsul.envoy import clusters, listeners
 from proconsul.envoy.assembly import Assembly, Part
+from proconsul.envoy.balancing import balance_cluster
 from proconsul.envoy.endpoints import ClusterEndpoint, Priority
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.names import SHADOWED, datacenter_sni, is_valid_sni, server_sni, service_sni
-from proconsul.envoy.resources import (
-    ResourceSet,
-    encode,
-)
+from proconsul.envoy.resources import ResourceSet, encode
 
 SERVICE_CONNECT_TIMEOUT_S = 0.5
 """One round trip. After it, the next attempt can still succeed before the caller's sidecar gives up."""
@@ -60,6 +59,7 @@ class LocalService(Struct, frozen=True):
     subset: str = ""
     connect_timeout_s: float = 0.0
     """The timeout of the service's resolver. If it is 0, the gateway's timeout applies."""
+    balancer: LoadBalancer | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,7 +124,7 @@ def _add_services(assembly: Assembly, snapshot: MeshGatewaySnapshot) -> None:
             continue
         name = service_sni(service.name, datacenter, trust_domain, subset=service.subset)
         timeout_s = service.connect_timeout_s or snapshot.connect_timeout_s
-        assembly.add(name, _service_cluster, name, service.endpoints, timeout_s)
+        assembly.add(name, _service_cluster, name, service, timeout_s)
 
 
 def _routes(snapshot: MeshGatewaySnapshot) -> Iterable[_Route]:
@@ -156,12 +156,12 @@ def _cluster(route: _Route, is_dns_logical: bool) -> Part:
     return clusters.with_endpoints(cluster, priorities, is_dns_logical=is_dns_logical)
 
 
-def _service_cluster(
-    name: str, endpoints: tuple[ClusterEndpoint, ...], connect_timeout_s: float
-) -> Part:
+def _service_cluster(name: str, service: LocalService, connect_timeout_s: float) -> Part:
     if is_valid_sni(name):
         cluster = clusters.new_cluster(name, connect_timeout_s)
-        yield from clusters.with_endpoints(cluster, (Priority(endpoints),))
+        if service.balancer and not service.balancer.is_hash_based:  # requests are encrypted here
+            balance_cluster(cluster, service.balancer)
+        yield from clusters.with_endpoints(cluster, (Priority(service.endpoints),))
 
 
 def _listeners(

@@ -14,16 +14,14 @@ from typing import Any
 from envoy.config.rbac.v3 import rbac_pb2
 from msgspec import Struct
 
+from proconsul.domain.config_entries.kinds import JWTProviderConfigEntry
 from proconsul.domain.intention import ALLOW, WILDCARD, Intention
 from proconsul.domain.intention_permissions import IntentionHTTPPermission, IntentionPermission
-from proconsul.domain.mesh_rules import Grant, grant_of
+from proconsul.domain.mesh_rules import REQUIRE_JWT, Grant, grant_of
 from proconsul.domain.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
+from proconsul.envoy.jwt import token_condition
 from proconsul.envoy.paths import path_conditions
-from proconsul.envoy.resources import (
-    RESOURCE_BYTES_MAX,
-    ResourceTooLargeError,
-    within_limit,
-)
+from proconsul.envoy.resources import RESOURCE_BYTES_MAX, ResourceTooLargeError, within_limit
 from proconsul.envoy.routes import method_matcher, named_matcher, string_matcher
 
 DENIED_NAME_MAX = 256
@@ -43,6 +41,8 @@ class ServiceAccess(Struct, frozen=True):
     others: Grant
     removed_datacenters: tuple[str, ...] = ()
     """No service of these datacenters may call."""
+    providers: tuple[JWTProviderConfigEntry, ...] = ()
+    """The issuers of the tokens that the grants require."""
 
     def without_permissions(self) -> ServiceAccess:
         """Returns the access for connections whose requests are not seen. Permissions then deny."""
@@ -53,18 +53,25 @@ class ServiceAccess(Struct, frozen=True):
         )
 
 
-def access_of(intentions: Iterable[Intention], *, default_allows: bool) -> ServiceAccess:
+def access_of(
+    intentions: Iterable[Intention],
+    *,
+    default_allows: bool,
+    providers: Iterable[JWTProviderConfigEntry] = (),
+) -> ServiceAccess:
     """Returns what the intentions for a service amount to. They must be in the order of precedence."""
     grants: dict[str, Grant] = {}
+    usable = {entry.name: entry for entry in providers if entry.json_web_key_set}
     for intention in intentions:
         if intention.is_foreign or intention.source_namespace not in {DEFAULT_NAMESPACE, WILDCARD}:
             continue
-        grant = grant_of(intention, default_allows=default_allows)
+        grant = grant_of(intention, default_allows=default_allows, providers=usable)
         grants.setdefault(intention.source_name, grant)
         if intention.source_name == WILDCARD:
             break
     others = grants.pop(WILDCARD, default_allows)
-    return ServiceAccess({name: grant for name, grant in grants.items() if grant != others}, others)
+    sources = {name: grant for name, grant in grants.items() if grant != others}
+    return ServiceAccess(sources, others, providers=tuple(usable.values()))
 
 
 def rules(access: ServiceAccess) -> Any:
@@ -185,6 +192,8 @@ def _matches(permission: IntentionPermission) -> Any:
         condition = {"header": named_matcher(header.name, text)}
         # Envoy's own inversion would let a caller pass a denial by leaving the header out.
         conditions.append({"not_rule": condition} if header.invert else condition)
+    if permission.action == REQUIRE_JWT and permission.jwt:
+        conditions.append({"not_rule": token_condition(permission.jwt)})
     if http.methods:
         conditions.append({"header": method_matcher(http.methods)})
     return rbac_pb2.Permission(and_rules={"rules": conditions or [{"any": True}]})

@@ -7,18 +7,22 @@ from typing import Any
 
 from envoy.config.route.v3 import route_components_pb2
 
+from proconsul.domain.config_entries.headers import HeaderChanges
 from proconsul.domain.config_entries.kinds import (
     ServiceRoute,
     ServiceRouteDestination,
     ServiceRouteHTTPMatch,
 )
-from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain, DiscoveryRoute
+from proconsul.domain.discovery_chain.types import (
+    CompiledDiscoveryChain,
+    DiscoveryGraphNode,
+    DiscoveryRoute,
+)
+from proconsul.envoy.balancing import balance_route
 from proconsul.envoy.clusters import HTTP2_PROTOCOLS, duration
 from proconsul.envoy.listeners import CONNECT_BACKOFF_S, attempts_of
 from proconsul.envoy.names import UNREACHED_HEADER, entry_cluster
-from proconsul.envoy.resources import (
-    within_limit,
-)
+from proconsul.envoy.resources import within_limit
 
 
 def virtual_host(chain: CompiledDiscoveryChain, domains: Sequence[str]) -> Any:
@@ -43,17 +47,59 @@ def _route(chain: CompiledDiscoveryChain, route: DiscoveryRoute, attempts: int) 
     definition, message = route.definition or ServiceRoute(), route_components_pb2.Route()
     wanted = (definition.match and definition.match.http) or ServiceRouteHTTPMatch()
     _set_match(message.match, wanted)
-    action = message.route
-    _set_options(action, definition.destination or ServiceRouteDestination(), attempts)
-    splits = (chain.nodes or {})[route.next_node].splits
+    action, destination = message.route, definition.destination or ServiceRouteDestination()
+    action.prefix_rewrite = destination.prefix_rewrite
+    change_headers(message, destination)
+    nodes = chain.nodes or {}
+    splits = nodes[route.next_node].splits
+    ends = [nodes[split.next_node] for split in splits or ()] or [nodes[route.next_node]]
+    _set_timeouts(action, destination, ends)
+    _set_retries(action.retry_policy, destination, attempts)
+    # A route has one hash. As in Consul, the first split that needs one decides.
+    balancers = (end.load_balancer for end in ends if end.load_balancer)
+    balance_route(action, max(balancers, key=lambda balancer: balancer.is_hash_based, default=None))
     if not splits:
         action.cluster = entry_cluster(chain, route.next_node)
     for split in splits or ():
         weight = {"value": round(split.weight * 100)}
-        action.weighted_clusters.clusters.add(
+        cluster = action.weighted_clusters.clusters.add(
             name=entry_cluster(chain, split.next_node), weight=weight
         )
+        if split.definition:
+            change_headers(cluster, split.definition)
     return message
+
+
+def change_headers(message: Any, changes: HeaderChanges) -> None:
+    """Adds changes of headers to a virtual host, a route or a weighted cluster. Raises ValueError."""
+    for problem in changes.header_problems("correct the"):  # Consul's servers store anything
+        raise ValueError(problem)
+    for headers, added, removed in (
+        (
+            changes.request_headers,
+            message.request_headers_to_add,
+            message.request_headers_to_remove,
+        ),
+        (
+            changes.response_headers,
+            message.response_headers_to_add,
+            message.response_headers_to_remove,
+        ),
+    ):
+        if not headers:
+            continue
+        removed.extend(headers.remove or ())
+        for values, action in (
+            (headers.add, "APPEND_IF_EXISTS_OR_ADD"),
+            (headers.set, "OVERWRITE_IF_EXISTS_OR_ADD"),
+        ):
+            for name, value in sorted((values or {}).items()):
+                # Otherwise a client's own value would stay if a variable is empty.
+                added.add(
+                    header={"key": name, "value": value},
+                    append_action=action,
+                    keep_empty_value=True,
+                )
 
 
 def _for_grpc(route: Any) -> Any:
@@ -85,10 +131,12 @@ def method_matcher(methods: Sequence[str]) -> dict[str, Any]:
 
 
 def _set_match(match: Any, wanted: ServiceRouteHTTPMatch) -> None:
+    if wanted.case_insensitive:
+        match.case_sensitive.value = False  # Envoy does not apply this to regular expressions
     if wanted.path_exact:
         match.path = wanted.path_exact
     elif wanted.path_regex:
-        match.safe_regex.regex = wanted.path_regex
+        match.safe_regex.regex = ("(?i)" if wanted.case_insensitive else "") + wanted.path_regex
     else:
         match.prefix = wanted.path_prefix or "/"
     for header in wanted.header or ():
@@ -103,18 +151,28 @@ def _set_match(match: Any, wanted: ServiceRouteHTTPMatch) -> None:
         match.query_parameters.add(**named_matcher(parameter.name, text))
 
 
-def _set_options(action: Any, destination: ServiceRouteDestination, attempts: int) -> None:
-    action.prefix_rewrite = destination.prefix_rewrite
-    if destination.request_timeout_ns:  # a negative one means no limit
-        action.timeout.CopyFrom(duration(max(destination.request_timeout_ns, 0) / 1e9))
+def _set_timeouts(
+    action: Any, destination: ServiceRouteDestination, ends: list[DiscoveryGraphNode]
+) -> None:
+    """A route without a timeout has the longest one of its resolvers. A negative one means no limit."""
+    of_resolvers = (end.resolver.request_timeout_ns or 0 for end in ends if end.resolver)
+    if timeout_ns := destination.request_timeout_ns or max(of_resolvers, default=0):
+        action.timeout.CopyFrom(duration(max(timeout_ns, 0) / 1e9))
+    if destination.idle_timeout_ns:
+        action.idle_timeout.CopyFrom(duration(max(destination.idle_timeout_ns, 0) / 1e9))
+
+
+def _set_retries(retries: Any, destination: ServiceRouteDestination, attempts: int) -> None:
     # A request that has reached no instance can always be sent again, and failover depends on that.
-    retries = action.retry_policy
     retries.retry_on = "connect-failure,refused-stream,reset-before-request,retriable-headers"
     retries.retriable_headers.add(name=UNREACHED_HEADER, present_match=True)
     retries.num_retries.value = destination.num_retries or attempts - 1
     retries.retry_back_off.base_interval.CopyFrom(duration(CONNECT_BACKOFF_S[0]))
     retries.retry_back_off.max_interval.CopyFrom(duration(CONNECT_BACKOFF_S[1]))
+    conditions = set(destination.retry_on or ()).difference(retries.retry_on.split(","))
     if destination.retry_on_status_codes:
-        retries.retry_on += ",retriable-status-codes"
+        conditions.add("retriable-status-codes")
         retries.retriable_status_codes.extend(destination.retry_on_status_codes)
+    if conditions:
+        retries.retry_on += "," + ",".join(sorted(conditions))
         retries.num_retries.value = destination.num_retries or 1  # as in Consul

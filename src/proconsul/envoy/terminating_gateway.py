@@ -10,19 +10,17 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from itertools import product
 
+from proconsul.domain.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.gateways import GatewayService
 from proconsul.envoy import clusters, tls
 from proconsul.envoy.assembly import Assembly, Part
+from proconsul.envoy.balancing import balance_cluster
 from proconsul.envoy.endpoints import ClusterEndpoint, Priority
 from proconsul.envoy.inbound import Inbound, add_inbound
 from proconsul.envoy.listeners import SERVICE_ATTEMPTS_MAX, Bind, gateway_listeners
 from proconsul.envoy.names import SHADOWED, is_valid_sni, service_sni
 from proconsul.envoy.rbac import ServiceAccess
-from proconsul.envoy.resources import (
-    RESOURCE_BYTES_MAX,
-    ResourceSet,
-    ResourceTooLargeError,
-)
+from proconsul.envoy.resources import RESOURCE_BYTES_MAX, ResourceSet, ResourceTooLargeError
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +34,7 @@ class ExternalService:
     subsets: Mapping[str, tuple[ClusterEndpoint, ...]]
     """The instances of each subset. The subset "" has all of them."""
     connect_timeout_s: float = clusters.CONNECT_TIMEOUT_S
+    balancer: LoadBalancer | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +75,7 @@ def terminating_gateway_resources(
                 server_names=(sni,),
                 connect_attempts=SERVICE_ATTEMPTS_MAX,
                 bytes_max=RESOURCE_BYTES_MAX // len(service.subsets),
+                balancer=service.balancer,
             )
     chains = _add_inbounds(assembly, inbounds.values())
     assembly.add("the listener", gateway_listeners, snapshot.binds, "terminating_gateway", chains)
@@ -100,6 +100,7 @@ def _add_inbounds(assembly: Assembly, inbounds: Iterable[Inbound]) -> list[bytes
 
 def _cluster(name: str, service: ExternalService, subset: str, is_dns_logical: bool) -> Part:
     cluster = clusters.new_cluster(name, service.connect_timeout_s, service.protocol)
+    balance_cluster(cluster, service.balancer)
     if service.link.ca_file:
         alpn = () if service.protocol == "tcp" else clusters.alpn_of(service.protocol)
         cluster.transport_socket.CopyFrom(tls.calling_external(service.link, alpn))

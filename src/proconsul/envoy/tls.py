@@ -14,15 +14,12 @@ from typing import Any
 from envoy.config.core.v3 import base_pb2
 from envoy.extensions.transport_sockets.tls.v3 import common_pb2, secret_pb2, tls_pb2
 
+from proconsul.domain.config_entries.ingress_tls import GatewayTLSConfig
 from proconsul.domain.config_entries.tls_options import CIPHER_SUITES, TLS_VERSIONS, TlsOptions
 from proconsul.domain.gateways import GatewayService
 from proconsul.envoy.assembly import Part
-from proconsul.envoy.resources import (
-    FROM_AGENT,
-    XdsResource,
-    pack,
-    within_limit,
-)
+from proconsul.envoy.resources import FROM_AGENT, XdsResource, pack, within_limit
+from proconsul.util.address import is_ip
 
 ROOTS_SECRET = "roots"
 _SOCKET = "envoy.transport_sockets.tls"
@@ -58,15 +55,28 @@ def secrets(trust: Trust, leaf: Leaf) -> Part:
     yield XdsResource.of(own.name, own)
 
 
-def accepting(service: str, *, callers: Any | None, alpn: Sequence[str] = ()) -> Any:
+def accepting(service: str, *, callers: Any) -> Any:
     """Returns the transport socket of a listener that shows the certificate of `service`.
 
-    `callers` is the `validation` of their certificates, or None if they need none.
+    `callers` is the `validation` of their certificates.
     """
-    context = tls_pb2.DownstreamTlsContext()
-    if callers is not None:
-        context.require_client_certificate.value = True
-    return _socket(context, _common(service, alpn), callers)
+    context = tls_pb2.DownstreamTlsContext(require_client_certificate={"value": True})
+    return _socket(context, _common(service, ()), callers)
+
+
+def accepting_external(gateway: str, wanted: GatewayTLSConfig, alpn: Sequence[str]) -> Any | None:
+    """Returns the transport socket of an ingress gateway's listener, or None if it has no TLS."""
+    source = wanted.source
+    if not (wanted.enabled or source.cluster_name or source.cert_resource):
+        return None
+    context = tls_pb2.DownstreamTlsContext(common_tls_context=_common(gateway, alpn))
+    restrict(context, wanted.options)
+    if source.cert_resource:
+        secret = context.common_tls_context.tls_certificate_sds_secret_configs[0]
+        secret.name, server = source.cert_resource, secret.sds_config.api_config_source
+        server.api_type, server.transport_api_version = "GRPC", "V3"
+        server.grpc_services.add(envoy_grpc={"cluster_name": source.cluster_name})
+    return base_pb2.TransportSocket(name=_SOCKET, typed_config=pack(context))
 
 
 def calling(
@@ -105,6 +115,20 @@ def calling_external(link: GatewayService, alpn: Sequence[str]) -> Any:
         common.tls_certificates.add(
             certificate_chain={"filename": link.cert_file}, private_key={"filename": link.key_file}
         )
+    return base_pb2.TransportSocket(name=_SOCKET, typed_config=pack(context))
+
+
+def calling_host(host: str, roots: dict[str, str], *, sends_sni: bool) -> Any:
+    """Returns the socket towards a web server. `roots` is a `DataSource`. Names are always sent as SNI."""
+    context = tls_pb2.UpstreamTlsContext(
+        sni=host if sends_sni or not is_ip(host) else "",
+        common_tls_context={
+            "tls_params": {"tls_maximum_protocol_version": "TLSv1_3"},
+            "validation_context": {"trusted_ca": roots},
+        },
+    )
+    names = context.common_tls_context.validation_context.match_typed_subject_alt_names
+    names.add(san_type="IP_ADDRESS" if is_ip(host) else "DNS", matcher={"exact": host})
     return base_pb2.TransportSocket(name=_SOCKET, typed_config=pack(context))
 
 

@@ -14,12 +14,18 @@ from envoy.config.cluster.v3 import cluster_pb2
 from envoy.extensions.clusters.aggregate.v3 import cluster_pb2 as aggregate_pb2
 from msgspec import Struct
 
+from proconsul.domain.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.discovery_chain.compile import CONNECT_TIMEOUT_NS
 from proconsul.domain.discovery_chain.graph import HTTP_PROTOCOLS
-from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain, DiscoveryResolver
+from proconsul.domain.discovery_chain.types import (
+    CompiledDiscoveryChain,
+    DiscoveryGraphNode,
+    DiscoveryResolver,
+)
 from proconsul.domain.mesh_rules import failover_order
 from proconsul.envoy import clusters, tls
 from proconsul.envoy.assembly import Assembly, Part
+from proconsul.envoy.balancing import balance_cluster
 from proconsul.envoy.endpoints import ClusterEndpoint, Priority, assignment
 from proconsul.envoy.escape_hatches import parse_resource
 from proconsul.envoy.names import entry_cluster, source_hint, target_cluster
@@ -95,6 +101,7 @@ class _Cluster(Struct, frozen=True):
     fails_over: bool
     config: Mapping[str, Any] | None
     is_plain: bool
+    balancer: LoadBalancer | None
 
 
 def add_clusters(assembly: Assembly, source: str, upstream: ResolvedUpstream) -> None:
@@ -111,7 +118,7 @@ def add_clusters(assembly: Assembly, source: str, upstream: ResolvedUpstream) ->
         best = next((number for number, stage in enumerate(stages) if stage[0].is_healthy), 0)
         for number, name in enumerate(names):
             remaining = stages[number or best :]
-            _add_stage(assembly, name, source, upstream, node.resolver, remaining)
+            _add_stage(assembly, name, source, upstream, node, remaining)
         if (entry := entry_cluster(chain, key)) != first:
             order = [first, *names[best + 1 :], *names[1 : best + 1]]
             assembly.add(entry, _aggregate, entry, order)
@@ -137,11 +144,11 @@ def _add_stage(
     name: str,
     source: str,
     upstream: ResolvedUpstream,
-    resolver: DiscoveryResolver,
+    node: DiscoveryGraphNode,
     stages: Sequence[Sequence[UpstreamTarget]],
 ) -> None:
     """Adds the cluster for the first of `stages`."""
-    targets = stages[0]
+    targets, resolver = stages[0], node.resolver or DiscoveryResolver()
     has_fallback = any(stage[0].is_healthy for stage in stages[1:])
     has_choice = has_fallback or sum(len(target.endpoints or ()) for target in targets) > 1
     is_hurried = has_choice and resolver.connect_timeout_ns == CONNECT_TIMEOUT_NS
@@ -163,6 +170,7 @@ def _add_stage(
         fails_over=has_fallback or len(targets) > 1,
         config=upstream.config,
         is_plain=upstream.is_plain,
+        balancer=node.load_balancer or None,
     )
     # Endpoints change often. If they are a part of their own, the cluster is not computed again.
     are_separate = assembly.add(name, _separate_endpoints, cluster, targets)
@@ -197,6 +205,7 @@ def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
             yield assignment(name, priorities)[0]
         return
     cluster = clusters.new_cluster(wanted.name, wanted.connect_timeout_s, wanted.protocol)
+    balance_cluster(cluster, wanted.balancer)
     awaits = wanted.protocol not in HTTP_PROTOCOLS and wanted.has_other_instances
     socket = tls.calling(
         wanted.source, wanted.sni, wanted.identities, alpn, awaits_application=awaits

@@ -27,7 +27,7 @@ _DATACENTER = "dc1"
 
 def check(tables: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) -> None:
     """Raises `StateError` with Consul's message if the entry (None: its deletion) must be refused."""
-    if kind in (c.SERVICE_INTENTIONS, c.SERVICE_FAILOVER) or (
+    if kind in (c.SERVICE_INTENTIONS, c.SERVICE_FAILOVER, c.JWT_PROVIDER) or (
         kind == c.PROXY_DEFAULTS and name != c.PROXY_CONFIG_GLOBAL
     ):
         return

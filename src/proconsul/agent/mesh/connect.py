@@ -103,6 +103,8 @@ class AgentConnect:
                 reason = f"Matched intention: {intention.summary}"
                 if condition := intention.unsupported_condition:
                     reason += f", which denies because {condition} is not supported"
+                elif intention.jwt:
+                    reason += ", which denies because only Envoy can verify its JWT"
                 return allowed, reason, meta
         if not self._identity.acls_enabled:
             return True, "ACLs disabled, access is allowed by default", meta

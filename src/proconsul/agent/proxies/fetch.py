@@ -90,7 +90,11 @@ async def access(query: ProxyQuery, service: str, default_allows: bool) -> Servi
     response = await query.next(methods.INTENTION_MATCH, request, allow_stale=query.value is None)
     if not response.matches:
         raise ProconsulError("the response has no list of intentions")
-    allowed = access_of(response.matches[0] or (), default_allows=default_allows)
+    allowed = access_of(
+        response.matches[0] or (),
+        default_allows=default_allows,
+        providers=response.jwt_providers or (),
+    )
     return replace(allowed, removed_datacenters=response.removed_datacenters or ())
 
 
@@ -146,11 +150,15 @@ async def resolvers(query: ProxyQuery) -> dict[str, kinds.ServiceResolverConfigE
     }
 
 
-async def ingress_has_tls(query: ProxyQuery, gateway: str) -> bool:
-    """Returns True if the listeners of an ingress gateway speak TLS."""
+async def ingress_entry(query: ProxyQuery, gateway: str) -> kinds.IngressGatewayConfigEntry:
+    """Returns the config entry of an ingress gateway, or an empty one."""
     request = mesh_requests.ConfigEntryQuery(kind=kinds.INGRESS_GATEWAY, name=gateway)
     entry = (await query.next(methods.CONFIG_ENTRY_GET, request)).entry
-    return isinstance(entry, kinds.IngressGatewayConfigEntry) and entry.tls.enabled
+    return (
+        entry
+        if isinstance(entry, kinds.IngressGatewayConfigEntry)
+        else kinds.IngressGatewayConfigEntry()
+    )
 
 
 async def linked_services(query: ProxyQuery, gateway: str, kind: str) -> list[GatewayService]:

@@ -22,11 +22,13 @@ def ingress_gateway_snapshot(
 ) -> Steps[IngressGatewaySnapshot | None]:
     """Returns None while the certificates or the gateway's config entry are not known."""
     trust = inputs.get(fetch.trust)
-    has_tls = inputs.get(fetch.ingress_has_tls, gateway.service)
+    entry = inputs.get(fetch.ingress_entry, gateway.service)
     links = inputs.get(fetch.linked_services, gateway.service, INGRESS_GATEWAY)
-    if trust is None or has_tls is None or links is None:
+    if trust is None or entry is None or links is None:
         return None
-    leaf = _leaf(gateway.service, agent, links if has_tls else None, inputs)
+    ports = entry.certified_ports()
+    certified = [link for link in links if link.port in ports]
+    leaf = _leaf(gateway.service, agent, certified if ports or entry.tls.enabled else None, inputs)
     collector = Upstreams(inputs, agent.datacenter, trust, shares_routes=True)
     upstreams, served = {}, []
     for link in links:
@@ -41,7 +43,7 @@ def ingress_gateway_snapshot(
     if leaf is None:
         return None
     addresses = tuple(sorted({bind.host for bind in binds_of(gateway)}))
-    return IngressGatewaySnapshot(trust, leaf, addresses, has_tls, tuple(served), upstreams)
+    return IngressGatewaySnapshot(trust, leaf, addresses, entry, tuple(served), upstreams)
 
 
 def _leaf(

@@ -77,7 +77,9 @@ def _local_services(inputs: ProxyInputs, datacenter: str) -> Steps[list[LocalSer
                     )
                     gateways = gateways if behind is None or behind.is_healthy else ()
                 endpoints += gateways
-            services.append(LocalService(name, endpoints, label, timeout_s))
+            services.append(
+                LocalService(name, endpoints, label, timeout_s, resolver.load_balancer or None)
+            )
         yield
     return services
 

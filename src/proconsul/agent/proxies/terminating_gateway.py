@@ -68,4 +68,6 @@ def _service(
     if leaf is None or protocol is None or access is None:
         return None
     timeout_s = resolver.connect_timeout_ns / 1e9 or timeout_s
-    return ExternalService(link, leaf, protocol, access, subsets, timeout_s)
+    return ExternalService(
+        link, leaf, protocol, access, subsets, timeout_s, resolver.load_balancer or None
+    )

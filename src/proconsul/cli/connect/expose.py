@@ -28,7 +28,10 @@ def _run(flags: Parsed) -> int:
     services = {known["Name"]: known for known in listener["Services"]}
     if service in services:
         out(f'Updating service definition for "{service}" on listener with port {flags["port"]}')
-    services[service] = {"Name": service, "Hosts": flags["host"] or None}
+    services[service] = services.get(service, {}) | {
+        "Name": service,
+        "Hosts": flags["host"] or None,
+    }
     listener["Services"] = list(services.values())
     with error_prefix("Error writing ingress config entry"):
         written = client.put_json("/v1/config", entry, {"cas": entry.get("ModifyIndex", 0)})

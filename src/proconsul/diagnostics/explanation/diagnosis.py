@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.diagnostics.explanation.conditions import conditions
@@ -128,7 +129,7 @@ def _shares(chain: chains.CompiledDiscoveryChain) -> Iterator[tuple[str, chains.
     routes = nodes[chain.start_node].routes or [chains.DiscoveryRoute(next_node=chain.start_node)]
     for number, route in enumerate(routes):
         match = route.definition.match.http if route.definition and route.definition.match else None
-        is_last = match in _EVERY_REQUEST
+        is_last = (match and replace(match, case_insensitive=UNSET)) in _EVERY_REQUEST
         calls = f"requests with {conditions(match)}"
         if is_last:
             calls = "all other requests" if number else f"all {chain.protocol} calls"

@@ -12,12 +12,15 @@ from proconsul.domain import intention as ixn
 from proconsul.domain import mesh_requests
 from proconsul.domain.catalog import CONNECT_PROXY, TERMINATING_GATEWAY, NodeService
 from proconsul.domain.discovery_chain.graph import HTTP_PROTOCOLS
-from proconsul.domain.intention_permissions import IntentionHTTPPermission, IntentionPermission
-from proconsul.domain.mesh_rules import grant_of
+from proconsul.domain.intention_permissions import (
+    IntentionHTTPPermission,
+    IntentionPermission,
+    provider_names,
+)
+from proconsul.domain.mesh_rules import REQUIRE_JWT, grant_of
 from proconsul.envoy.settings import Settings
 from proconsul.rpc import methods
 
-_NO_JWT = ", because proconsul cannot verify a JWT"
 _EVERY_REQUEST = (None, IntentionHTTPPermission(), IntentionHTTPPermission(path_prefix="/"))
 
 
@@ -44,7 +47,11 @@ def intention_hop(facts: Facts, service: str, datacenter: str, proxies: Instance
     if condition := matching[0].unsupported_condition:
         reason = f"{name} denies the call, because proconsul cannot evaluate its {condition}."
         return hop.fails("denied", reason, f"Remove {condition} from the service-intentions entry.")
-    grant = grant_of(matching[0], default_allows=facts.default_allows)
+    providers = {provider.name for provider in found.response.jwt_providers or ()}
+    if (needed := provider_names(matching[0].jwt)) and needed.isdisjoint(providers):
+        reason = f"{name} denies the call, because its jwt-provider is missing in {datacenter}."
+        return hop.fails("denied", reason, f"Write the jwt-provider {min(needed)}.")
+    grant = grant_of(matching[0], default_allows=facts.default_allows, providers=providers)
     if grant is True:
         return hop.works(f"{name} allows the call.")
     if grant is False:
@@ -81,12 +88,9 @@ def _by_permissions(hop: Hop, name: str, grant: Sequence[IntentionPermission]) -
     effective = []
     for permission in (*grant, IntentionPermission(action=ixn.DENY)):
         effective.append(permission)
-        if permission.http in _EVERY_REQUEST:
+        if permission.http in _EVERY_REQUEST and permission.action != REQUIRE_JWT:
             break
-    lines = [
-        f"{rule.action} {conditions(rule.http)}" + (_NO_JWT if rule.jwt else "")
-        for rule in effective[:DETAILS_MAX]
-    ]
+    lines = [_describe(rule) for rule in effective[:DETAILS_MAX]]
     hop = hop.with_details(lines, len(effective))
     remedy = "If a request gets 403 and should not, change the Permissions in the service-intentions entry."
     match mixed(Verdict.WORKS if rule.action == ixn.ALLOW else Verdict.FAILS for rule in effective):
@@ -98,6 +102,13 @@ def _by_permissions(hop: Hop, name: str, grant: Sequence[IntentionPermission]) -
             return hop.depends(
                 "permissions", f"{name} evaluates a request by the first rule that matches.", remedy
             )
+
+
+def _describe(rule: IntentionPermission) -> str:
+    line = f"{rule.action} {conditions(rule.http)}"
+    if rule.action == REQUIRE_JWT:
+        return f"{line}: {conditions(rule.jwt)}"
+    return f"{line}, because its jwt-provider is missing" if rule.jwt else line
 
 
 def _if_http(facts: Facts, hop: Hop, service: str, proxies: InstanceRows) -> Hop:
@@ -113,7 +124,7 @@ def _if_http(facts: Facts, hop: Hop, service: str, proxies: InstanceRows) -> Hop
     conclude = hop.fails if protocols.isdisjoint(HTTP_PROTOCOLS) else hop.depends
     return conclude(
         "permissions-need-http",
-        f"The intention has permissions, which deny all calls where {service} is served as tcp.",
+        f"The intention has permissions or a JWT, which deny all calls where {service} is served as tcp.",
         'Set Protocol = "http" in its service-defaults, and no other protocol in its sidecars.',
     )
 

@@ -66,7 +66,8 @@ def _in_resolvers(entries: Iterable[ConfigEntry], target: str) -> Iterator[Refer
         if isinstance(entry, ServiceResolverConfigEntry):
             if entry.redirect and entry.redirect.datacenter == target:
                 yield Reference(SERVICE_RESOLVER, entry.name, "Redirect")
-            if any(target in (rule.datacenters or ()) for rule in (entry.failover or {}).values()):
+            rules = (entry.failover or {}).values()
+            if any(to.datacenter == target for rule in rules for to in rule.alternatives()):
                 yield Reference(SERVICE_RESOLVER, entry.name, "Failover")
 
 

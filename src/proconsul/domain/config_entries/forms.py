@@ -43,7 +43,8 @@ def from_map(raw: Any) -> c.ConfigEntry:
 
 
 def _invalid_key(path: str) -> str:
-    reason = unsupported.explain_field(path.rpartition(".")[2])
+    is_policy = path.startswith("Failover[") and path.lower().endswith("].policy")
+    reason = unsupported.explain_field("FailoverPolicy" if is_policy else path.rpartition(".")[2])
     if reason in {unsupported.NAMESPACES, unsupported.PARTITIONS}:
         reason = reason.lower()  # as in Consul
     return f'invalid config key "{path}"' + (reason and f", {reason}")

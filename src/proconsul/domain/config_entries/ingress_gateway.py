@@ -3,15 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Annotated, Self
+from typing import Annotated, Any, Self
 
+from msgspec import UNSET
 from msgspec.structs import replace
 from typing_extensions import override
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.config_entries.entry import WILDCARD, ConfigEntry
-from proconsul.domain.fields import Tag
+from proconsul.domain.config_entries.headers import HeaderChanges
+from proconsul.domain.config_entries.ingress_tls import GatewayServiceTLSConfig, GatewayTLSConfig
+from proconsul.domain.config_entries.service_router import Uint32
+from proconsul.domain.config_entries.upstream_config import (
+    PassiveHealthCheck,
+    UpstreamLimits,
+    as_config,
+)
+from proconsul.domain.fields import Later, Tag
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote as quote
 
@@ -21,22 +30,38 @@ _DOMAIN_LENGTH_MAX = 255
 _LABEL_LENGTH_MAX = 63
 
 
-class GatewayTLSConfig(GoStruct, frozen=True, gc=False):
-    enabled: bool = False
+class IngressServiceConfig(GoStruct, frozen=True, gc=False):
+    """The limits of the services that have none of their own. 0 is not set."""
+
+    max_connections: Uint32 = 0
+    max_pending_requests: Uint32 = 0
+    max_concurrent_requests: Uint32 = 0
+    passive_health_check: Later[PassiveHealthCheck] = UNSET
 
 
-class IngressService(GoStruct, frozen=True, gc=False):
+class IngressService(HeaderChanges, frozen=True, gc=False):
     """A service behind a listener, or `*` for all services with the listener's protocol."""
 
     name: str = ""
     hosts: list[str] | None = None
     meta: Annotated[dict[str, str] | None, Tag.OMIT_EMPTY] = None
+    tls: Later[GatewayServiceTLSConfig] = UNSET
+    max_connections: Later[Uint32] = UNSET
+    max_pending_requests: Later[Uint32] = UNSET
+    max_concurrent_requests: Later[Uint32] = UNSET
+    passive_health_check: Later[PassiveHealthCheck] = UNSET
+
+    def own_tls(self, of_listener: GatewayTLSConfig) -> GatewayTLSConfig | None:
+        """Returns the settings for the service's hosts; None if they are those of its listener."""
+        own = of_listener.overridden(GatewayTLSConfig(sds=self.tls.sds if self.tls else UNSET))
+        return None if own.source == of_listener.source else own
 
 
 class IngressListener(GoStruct, frozen=True, gc=False):
     port: Int64 = 0
     protocol: str = ""
     services: list[IngressService] | None = None
+    tls: Later[GatewayTLSConfig] = UNSET
 
 
 class IngressGatewayConfigEntry(ConfigEntry, frozen=True, gc=False):
@@ -47,6 +72,26 @@ class IngressGatewayConfigEntry(ConfigEntry, frozen=True, gc=False):
 
     tls: GatewayTLSConfig = GatewayTLSConfig()
     listeners: Annotated[list[IngressListener] | None, Tag.KEEP_EMPTY] = None
+    defaults: Later[IngressServiceConfig] = UNSET
+
+    def certified_ports(self) -> set[int]:
+        """Returns the ports whose hosts belong in the certificate that the mesh gives the gateway."""
+        listeners = self.listeners or ()
+        return {
+            listener.port for listener in listeners if self.tls.overridden(listener.tls).enabled
+        }
+
+    def upstream_config(self, service: IngressService) -> dict[str, Any]:
+        """Returns the limits and the passive health check of a service, as an upstream's `config`."""
+        limits, check = dict[str, Any](), dict[str, Any]()
+        for level in (self.defaults or IngressServiceConfig(), service):
+            limits |= {
+                name: limit
+                for name in UpstreamLimits.__struct_fields__
+                if (limit := getattr(level, name))
+            }
+            check |= as_config(level.passive_health_check or PassiveHealthCheck())
+        return {"limits": limits, "passive_health_check": check} if limits or check else {}
 
     @override
     def normalize(self) -> Self:
@@ -59,6 +104,9 @@ class IngressGatewayConfigEntry(ConfigEntry, frozen=True, gc=False):
     @override
     def problems(self) -> Iterator[str]:
         yield from super().problems()
+        yield from self.tls.options.problems()
+        if self.defaults and self.defaults.passive_health_check:
+            yield from self.defaults.passive_health_check.problems()
         ports: set[int] = set()
         for listener in self.listeners or ():
             services, at = listener.services or [], f"(listener on port {listener.port})"
@@ -76,14 +124,7 @@ class IngressGatewayConfigEntry(ConfigEntry, frozen=True, gc=False):
                 yield (
                     "Multiple services per listener are only supported for protocol = 'http' " + at
                 )
-            hosts: set[str] = set()
-            for service in services:
-                yield from _ingress_service_problems(listener, service, at)
-                for host in service.hosts or ():
-                    if host in hosts:
-                        yield f"Hosts must be unique within a specific listener {at}"
-                    hosts.add(host)
-                    yield from _host_problems(host, tls=self.tls.enabled)
+            yield from _listener_problems(listener, self.tls.overridden(listener.tls), at)
 
     @override
     def can_write(self, authorizer: Authorizer) -> bool:
@@ -101,10 +142,35 @@ class IngressGatewayConfigEntry(ConfigEntry, frozen=True, gc=False):
             yield from (("Name", service.name) for service in listener.services or ())
 
 
+def _listener_problems(listener: IngressListener, tls: GatewayTLSConfig, at: str) -> Iterator[str]:
+    yield from (f"{problem} {at}" for problem in tls.options.problems())
+    hosts: set[str] = set()
+    for service in listener.services or ():
+        yield from _ingress_service_problems(listener, service, at)
+        own = service.own_tls(tls)
+        source = (own or tls).source
+        if source.cert_resource and not source.cluster_name:
+            yield f"TLS.SDS.ClusterName is required if CertResource is set {at}"
+        if source.cluster_name and not source.cert_resource:
+            yield f"TLS.SDS.CertResource is required if ClusterName is set {at}"
+        if own and not service.hosts:
+            yield f"A service specifying TLS.SDS.CertResource must have at least one item in Hosts {at}"
+        for host in service.hosts or ():
+            if host in hosts:
+                yield f"Hosts must be unique within a specific listener {at}"
+            hosts.add(host)
+            yield from _host_problems(host, tls=tls.enabled or own is not None)
+
+
 def _ingress_service_problems(
     listener: IngressListener, service: IngressService, at: str
 ) -> Iterator[str]:
+    yield from service.header_problems(f"Service {quote(service.name)} {at}")
+    if service.passive_health_check:
+        yield from service.passive_health_check.problems()
     if listener.protocol == "tcp":
+        if service.changes_headers:
+            yield f"request and response headers are only valid for http, http2 and grpc protocols {at}"
         if service.name == WILDCARD:
             yield f"Wildcard service name is only valid for protocol = 'http' {at}"
         if service.hosts:

@@ -21,6 +21,7 @@ from proconsul.domain.config_entries.ingress_gateway import (
     IngressListener,
     IngressService,
 )
+from proconsul.domain.config_entries.jwt_provider import JWT_PROVIDER, JWTProviderConfigEntry
 from proconsul.domain.config_entries.mesh import MESH, MeshConfigEntry
 from proconsul.domain.config_entries.proxy_defaults import (
     PROXY_CONFIG_GLOBAL,
@@ -71,6 +72,7 @@ __all__ = [
     "DELETE_CAS",
     "ENTRY_TYPES",
     "INGRESS_GATEWAY",
+    "JWT_PROVIDER",
     "LATER_KINDS",
     "MESH",
     "PROXY_CONFIG_GLOBAL",
@@ -90,6 +92,7 @@ __all__ = [
     "IngressGatewayConfigEntry",
     "IngressListener",
     "IngressService",
+    "JWTProviderConfigEntry",
     "LinkedService",
     "MeshConfigEntry",
     "ProxyConfigEntry",
@@ -124,6 +127,7 @@ ENTRY_TYPES: dict[str, type[ConfigEntry]] = {
         IngressGatewayConfigEntry,
         ServiceRouterConfigEntry,
         TerminatingGatewayConfigEntry,
+        JWTProviderConfigEntry,
         ServiceIntentionsConfigEntry,
         ServiceFailoverConfigEntry,
     )

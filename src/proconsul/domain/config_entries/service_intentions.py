@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Any, Self
+from typing import Self
 
 from msgspec import field
 from msgspec.structs import replace
@@ -22,6 +22,7 @@ from proconsul.domain.config_entries.entry import (
     ConfigEntry,
     meta_problems,
 )
+from proconsul.domain.config_entries.headers import HEADER_NAME
 from proconsul.domain.definitions import multierror
 from proconsul.domain.fields import Tag
 from proconsul.domain.intention_permissions import (
@@ -29,8 +30,10 @@ from proconsul.domain.intention_permissions import (
     DENY,
     SOURCE_CONSUL,
     IntentionHTTPHeaderPermission,
+    IntentionJWTRequirement,
     IntentionPermission,
     precedence_of,
+    provider_names,
 )
 from proconsul.domain.regexp import RegexpError, check_for_envoy
 from proconsul.util.gocase import go_lower
@@ -44,9 +47,8 @@ one source. Envoy's patterns are up to 50 times as long."""
 _DENIAL_CHARS_MIN = 16
 _STRING_BYTES_MAX = 512
 _METHODS = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE")
-_HEADER_NAME = re.compile(r":?[-!#$%&'*+.^_`|~0-9A-Za-z]{1,256}")
+_HEADER_NAME = re.compile(f":?{HEADER_NAME.pattern}")
 """A token of RFC 9110, or a pseudo-header of HTTP/2."""
-_NO_JWT = "JWT is not supported: proxies do not verify tokens, so verify them in the service"
 
 
 class SourceIntention(GoStruct, frozen=True, gc=False):
@@ -76,7 +78,7 @@ class SourceIntention(GoStruct, frozen=True, gc=False):
 class ServiceIntentionsConfigEntry(ConfigEntry, frozen=True, gc=False):
     """`service-intentions`: the intentions for one destination, as in Consul 1.9 and later.
 
-    `namespace`, `partition` and `jwt` are empty in a stored entry.
+    `namespace` and `partition` are empty in a stored entry. `jwt` applies to all sources.
     """
 
     KIND = SERVICE_INTENTIONS
@@ -84,7 +86,14 @@ class ServiceIntentionsConfigEntry(ConfigEntry, frozen=True, gc=False):
     sources: list[SourceIntention] | None = None
     namespace: str = ""
     partition: str = ""
-    jwt: dict[str, Any] | None = field(default=None, name="JWT")
+    jwt: IntentionJWTRequirement | None = field(default=None, name="JWT")
+
+    def jwt_providers(self) -> set[str]:
+        """Returns the names of the `jwt-provider` entries that this entry needs."""
+        sources = self.sources or ()
+        return provider_names(
+            self.jwt, (rule for source in sources for rule in source.permissions or ())
+        )
 
     @override
     def normalize(self) -> Self:
@@ -99,8 +108,7 @@ class ServiceIntentionsConfigEntry(ConfigEntry, frozen=True, gc=False):
     @override
     def problems(self) -> Iterator[str]:
         yield from _service_problems("", self)
-        if self.jwt:
-            yield _NO_JWT
+        yield from _jwt_problems("JWT", self.jwt)
         if not self.sources:
             yield "At least one source is required"
         seen: set[str] = set()
@@ -160,8 +168,8 @@ def _repetition_problems(where: str, permissions: list[IntentionPermission]) -> 
     for permission in permissions:
         if permission.action == ALLOW:
             repeated_chars += denied_chars
-        else:
-            denied_chars += max(size_of(permission.http).chars, _DENIAL_CHARS_MIN)
+        if permission.action != ALLOW or permission.jwt:
+            denied_chars += max(size_of((permission.http, permission.jwt)).chars, _DENIAL_CHARS_MIN)
     if repeated_chars > REPEATED_DENIAL_CHARS_MAX:
         yield (
             f"{where}.Permissions: each allowance repeats the denials before it, which makes more than "
@@ -202,8 +210,9 @@ def _source_problems(where: str, source: SourceIntention) -> Iterator[str]:
 def _permission_problems(where: str, permission: IntentionPermission) -> Iterator[str]:
     if permission.action not in (ALLOW, DENY):
         yield f"{where}.Action must be set to 'allow' or 'deny'"
-    if permission.jwt:
-        yield f"{where}.{_NO_JWT}"
+    yield from _jwt_problems(f"{where}.JWT", permission.jwt)
+    if permission.action == DENY and provider_names(permission.jwt):
+        yield f"{where}.JWT needs the Action 'allow', since a caller could avoid a denial by sending no token"
     http, where = permission.http, f"{where}.HTTP"
     if http is None:
         yield f"{where} is required"
@@ -221,6 +230,18 @@ def _permission_problems(where: str, permission: IntentionPermission) -> Iterato
     for at, header in enumerate(http.header or ()):
         yield from _header_problems(f"{where}.Header[{at}]", header)
     yield from _method_problems(f"{where}.Methods", http.methods or [])
+
+
+def _jwt_problems(where: str, jwt: IntentionJWTRequirement | None) -> Iterator[str]:
+    for provider in (jwt and jwt.providers) or ():
+        if not provider.name:
+            yield f"{where}: JWT provider name is required"
+        for claim in provider.verify_claims or ():
+            if not claim.path or not all(claim.path):
+                yield f"{where}: each of VerifyClaims needs a Path without empty parts"
+            yield from _string_problems(
+                f"{where}: a claim", "".join((*(claim.path or ()), claim.value))
+            )
 
 
 def _method_problems(where: str, methods: list[str]) -> Iterator[str]:

@@ -6,12 +6,14 @@ import re
 from collections.abc import Iterator
 from typing import Annotated
 
+from msgspec import UNSET
 from typing_extensions import override
 
 from proconsul.domain.base import GoStruct
 from proconsul.domain.config_entries.entry import WILDCARD, ConfigEntry
-from proconsul.domain.fields import Tag
-from proconsul.domain.json_view import DurationString
+from proconsul.domain.config_entries.load_balancer import LoadBalancer
+from proconsul.domain.fields import Later, Tag
+from proconsul.domain.json_view import DurationString, LaterDuration
 from proconsul.util.goduration import format_duration_ns
 from proconsul.util.goquote import go_quote as quote
 
@@ -28,6 +30,8 @@ class ServiceResolverSubset(GoStruct, frozen=True, gc=False):
 
 
 class ServiceResolverRedirect(GoStruct, frozen=True, gc=False):
+    """The target of a redirect or a failover. Empty fields stay as they were requested."""
+
     FIELD_TAGS = Tag.OMIT_EMPTY
 
     service: str = ""
@@ -43,6 +47,14 @@ class ServiceResolverFailover(GoStruct, frozen=True, gc=False):
     service_subset: str = ""
     namespace: str = ""
     datacenters: list[str] | None = None
+    targets: Later[list[ServiceResolverRedirect]] = UNSET
+
+    def alternatives(self) -> list[ServiceResolverRedirect]:
+        """Returns the targets in order, in whichever form they were given."""
+        return self.targets or [
+            ServiceResolverRedirect(self.service, self.service_subset, self.namespace, datacenter)
+            for datacenter in self.datacenters or ("",)
+        ]
 
 
 class ServiceResolverConfigEntry(ConfigEntry, frozen=True, gc=False):
@@ -56,6 +68,8 @@ class ServiceResolverConfigEntry(ConfigEntry, frozen=True, gc=False):
     redirect: ServiceResolverRedirect | None = None
     failover: dict[str, ServiceResolverFailover] | None = None
     connect_timeout_ns: Annotated[DurationString, Tag.JSON_FIRST] = 0
+    request_timeout_ns: LaterDuration = UNSET
+    load_balancer: Later[LoadBalancer] = UNSET
 
     @override
     def problems(self) -> Iterator[str]:
@@ -75,9 +89,14 @@ class ServiceResolverConfigEntry(ConfigEntry, frozen=True, gc=False):
         failovers = self.failover or {}
         for subset in sorted(failovers):
             yield from _failover_problems(self, subset, failovers[subset])
-        if self.connect_timeout_ns < 0:
-            timeout = format_duration_ns(self.connect_timeout_ns)
-            yield f"Bad ConnectTimeout '{timeout}', must be >= 0"
+        for name, timeout_ns in (
+            ("Connect", self.connect_timeout_ns),
+            ("Request", self.request_timeout_ns),
+        ):
+            if timeout_ns and timeout_ns < 0:
+                yield f"Bad {name}Timeout '{format_duration_ns(timeout_ns)}', must be >= 0"
+        if self.load_balancer:
+            yield from self.load_balancer.problems()
 
     @override
     def related_services(self) -> set[str]:
@@ -91,9 +110,12 @@ class ServiceResolverConfigEntry(ConfigEntry, frozen=True, gc=False):
         yield "Datacenter", self.redirect.datacenter if self.redirect else ""
         for failover in (self.failover or {}).values():
             yield from (("Datacenters", name) for name in failover.datacenters or ())
+            yield from (("Datacenter", target.datacenter) for target in failover.targets or ())
 
     def _targets(self) -> list[ServiceResolverFailover | ServiceResolverRedirect]:
-        return [*(self.failover or {}).values(), *([self.redirect] if self.redirect else [])]
+        failovers = (self.failover or {}).values()
+        listed = (target for failover in failovers for target in failover.targets or ())
+        return [*failovers, *listed, *([self.redirect] if self.redirect else [])]
 
 
 def _redirect_problems(
@@ -123,7 +145,7 @@ def _failover_problems(
     subsets, bad = entry.subsets or {}, f"Bad Failover[{quote(subset)}]"
     if subset != WILDCARD and subset not in subsets:
         yield f"{bad}: not a valid subset"
-    if not (to.service or to.service_subset or to.namespace or to.datacenters):
+    if not (to.service or to.service_subset or to.namespace or to.datacenters or to.targets):
         yield f"{bad} one of Service, ServiceSubset, Namespace, or Datacenters is required"
     if to.service_subset and to.service in ("", entry.name) and to.service_subset not in subsets:
         yield (
@@ -132,6 +154,20 @@ def _failover_problems(
         )
     if not all(to.datacenters or ()):
         yield f"{bad}.Datacenters: found empty datacenter"
+    for name, value in (
+        ("Datacenters", to.datacenters),
+        ("ServiceSubset", to.service_subset),
+        ("Service", to.service),
+    ):
+        if value and to.targets:
+            yield f"{bad}: Targets cannot be set with {name}"
+    for at, target in enumerate(to.targets or ()):
+        wanted = target.service_subset
+        if wanted and target.service in ("", entry.name) and wanted not in subsets:
+            yield (
+                f"{bad}.Targets[{at}]: ServiceSubset {quote(wanted)} is not a valid subset "
+                f"of {quote(entry.name)}"
+            )
 
 
 def _subset_problem(name: str) -> str | None:

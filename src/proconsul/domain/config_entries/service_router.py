@@ -5,17 +5,22 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Annotated, Self
 
-from msgspec import Meta
+from msgspec import UNSET, Meta
 from msgspec.structs import replace
 from typing_extensions import override
 
 from proconsul.domain.base import GoStruct
 from proconsul.domain.config_entries.entry import DEFAULT_NAMESPACE, ConfigEntry
-from proconsul.domain.fields import Tag
-from proconsul.domain.json_view import DurationString
+from proconsul.domain.config_entries.headers import HeaderChanges
+from proconsul.domain.fields import Later, Tag
+from proconsul.domain.json_view import DurationString, LaterDuration
 from proconsul.util.goquote import go_quote as quote
 
 SERVICE_ROUTER = "service-router"
+_RETRY_CONDITIONS = (
+    "5xx", "gateway-error", "reset", "connect-failure", "envoy-ratelimited", "retriable-4xx",
+    "refused-stream", "cancelled", "deadline-exceeded", "internal", "resource-exhausted", "unavailable",
+)  # fmt: skip
 
 Uint32 = Annotated[int, Meta(ge=0, lt=1 << 32)]
 
@@ -49,6 +54,8 @@ class ServiceRouteHTTPMatch(GoStruct, frozen=True, gc=False):
     path_exact: str = ""
     path_prefix: str = ""
     path_regex: str = ""
+    case_insensitive: Later[bool] = UNSET
+    """It applies to the path."""
     header: list[ServiceRouteHTTPMatchHeader] | None = None
     query_param: list[ServiceRouteHTTPMatchQueryParam] | None = None
     methods: list[str] | None = None
@@ -60,7 +67,7 @@ class ServiceRouteMatch(GoStruct, frozen=True, gc=False):
     http: ServiceRouteHTTPMatch | None = None
 
 
-class ServiceRouteDestination(GoStruct, frozen=True, gc=False):
+class ServiceRouteDestination(HeaderChanges, frozen=True, gc=False):
     """The destination of a route's requests, and how often they are retried."""
 
     FIELD_TAGS = Tag.OMIT_EMPTY
@@ -70,8 +77,10 @@ class ServiceRouteDestination(GoStruct, frozen=True, gc=False):
     namespace: str = ""
     prefix_rewrite: str = ""
     request_timeout_ns: Annotated[DurationString, Tag.JSON_FIRST] = 0
+    idle_timeout_ns: LaterDuration = UNSET
     num_retries: Uint32 = 0
     retry_on_connect_failure: bool = False
+    retry_on: Later[list[str]] = UNSET
     retry_on_status_codes: list[Uint32] | None = None
 
 
@@ -105,15 +114,19 @@ class ServiceRouterConfigEntry(ConfigEntry, frozen=True, gc=False):
             if http is not None:
                 yield from _match_problems(f"Route[{at}]", http)
             rewritable = http is not None and bool(http.path_exact or http.path_prefix)
-            if (
-                route.destination is not None
-                and route.destination.prefix_rewrite
-                and not rewritable
-            ):
+            destination = route.destination or ServiceRouteDestination()
+            if destination.prefix_rewrite and not rewritable:
                 yield (
                     f"Route[{at}] cannot make use of PrefixRewrite without configuring either "
                     "PathExact or PathPrefix"
                 )
+            for condition in destination.retry_on or ():
+                if condition not in _RETRY_CONDITIONS:
+                    yield (
+                        f"Route[{at}] contains an invalid retry condition: {quote(condition)}: "
+                        f"use {', '.join(_RETRY_CONDITIONS)}"
+                    )
+            yield from destination.header_problems(f"Route[{at}]")
 
     @override
     def related_services(self) -> set[str]:

@@ -10,8 +10,8 @@ from typing import Annotated, Self
 from msgspec.structs import replace
 from typing_extensions import override
 
-from proconsul.domain.base import GoStruct
 from proconsul.domain.config_entries.entry import ConfigEntry
+from proconsul.domain.config_entries.headers import HeaderChanges
 from proconsul.domain.fields import Tag, ToJson
 from proconsul.domain.golang.json import number
 from proconsul.util.goquote import go_quote as quote
@@ -24,7 +24,7 @@ Weight = Annotated[float, ToJson(lambda weight: number(round(float(weight), 2)))
 """A percentage. JSON rounds it, because Consul's servers send a float32."""
 
 
-class ServiceSplit(GoStruct, frozen=True, gc=False):
+class ServiceSplit(HeaderChanges, frozen=True, gc=False):
     """A part of the requests. `weight` is in percent, in steps of 0.01. In Go, it is a float32."""
 
     FIELD_TAGS = Tag.OMIT_EMPTY
@@ -59,7 +59,8 @@ class ServiceSplitterConfigEntry(ConfigEntry, frozen=True, gc=False):
         yield from super().problems()
         seen = set()
         total = 0
-        for split in self.splits or ():
+        for at, split in enumerate(self.splits or ()):
+            yield from split.header_problems(f"Splits[{at}]")
             key = (split.service or self.name, split.service_subset, split.namespace)
             if key in seen:
                 service, subset, namespace = map(quote, key)

@@ -9,12 +9,15 @@ from __future__ import annotations
 from typing import TypeAlias
 
 from msgspec import UNSET
+from msgspec.structs import replace
 
 from proconsul.domain.catalog import MeshGatewayConfig
+from proconsul.domain.config_entries.headers import merge_headers
 from proconsul.domain.config_entries.kinds import (
     DEFAULT_NAMESPACE,
     ServiceResolverConfigEntry,
     ServiceResolverSubset,
+    ServiceSplit,
 )
 from proconsul.domain.config_entries.service_splitter import normal_weight
 from proconsul.domain.discovery_chain import types as t
@@ -28,6 +31,7 @@ from proconsul.domain.discovery_chain.graph import (
     Target,
 )
 from proconsul.domain.discovery_chain.nearest import add_nearest
+from proconsul.domain.fields import Later
 from proconsul.util.goquote import go_quote
 
 CONNECT_TIMEOUT_NS = 5_000_000_000
@@ -75,7 +79,12 @@ def compile_chain(request: t.CompileRequest, entries: t.ChainEntries) -> t.Compi
 def _merged_splits(service: str, graph: Graph) -> Splits:
     """Returns the splits of all splitters, merged so that none leads to another splitter."""
     splits = {
-        node.key: [t.DiscoverySplit(normal_weight(split.weight), key) for split, key in node.splits]
+        node.key: [
+            t.DiscoverySplit(
+                normal_weight(split.weight), key, split if split.changes_headers else UNSET
+            )
+            for split, key in node.splits
+        ]
         for node in graph.nodes.values()
         if node.type == t.SPLITTER
     }
@@ -104,9 +113,21 @@ def _merged(own: list[t.DiscoverySplit], splits: Splits, graph: Graph) -> list[t
             merged.append(split)
         for inner in splits.get(split.next_node, ()):
             weight = normal_weight(split.weight * inner.weight / 100)
-            merged.append(t.DiscoverySplit(weight, inner.next_node))
+            if definition := _merged_headers(split.definition, inner.definition):
+                graph.spend_on_copy(definition)
+            merged.append(t.DiscoverySplit(weight, inner.next_node, definition))
             graph.spend(len(inner.next_node) // 4)  # the response repeats the key
     return merged
+
+
+def _merged_headers(outer: Later[ServiceSplit], inner: Later[ServiceSplit]) -> Later[ServiceSplit]:
+    if not outer or not inner:
+        return outer or inner
+    return replace(
+        inner,
+        request_headers=merge_headers(outer.request_headers, inner.request_headers),
+        response_headers=merge_headers(outer.response_headers, inner.response_headers),
+    )
 
 
 def _reachable(start: Node, splits: Splits) -> set[str]:
@@ -123,7 +144,7 @@ def _shown_node(
     request: t.CompileRequest,
     entries: t.ChainEntries,
 ) -> t.DiscoveryGraphNode:
-    resolver = None
+    resolver, entry = None, NO_RESOLVER
     if node.target is not None:
         entry = entries.resolver(node.target.service) or NO_RESOLVER
         resolver = t.DiscoveryResolver(
@@ -131,9 +152,12 @@ def _shown_node(
             connect_timeout_ns=max(request.override_connect_timeout_ns, 0) or _timeout_ns(entry),
             target=node.target.id,
             failover=_shown_failover(node),
+            request_timeout_ns=entry.request_timeout_ns or UNSET,
         )
     routes = [t.DiscoveryRoute(route, key) for route, key in node.routes]
-    return t.DiscoveryGraphNode(node.type, node.name, routes or None, splits or None, resolver)
+    return t.DiscoveryGraphNode(
+        node.type, node.name, routes or None, splits or None, resolver, entry.load_balancer or UNSET
+    )
 
 
 def _shown_failover(node: Node) -> t.DiscoveryFailover | None:
@@ -197,6 +221,8 @@ def _is_default(resolver: ServiceResolverConfigEntry) -> bool:
         or resolver.redirect is not None
         or resolver.failover
         or resolver.connect_timeout_ns
+        or resolver.request_timeout_ns
+        or resolver.load_balancer
     )
 
 

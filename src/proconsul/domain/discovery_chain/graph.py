@@ -12,6 +12,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import TypeAlias
 
+from proconsul.domain.bounds import size_of
 from proconsul.domain.config_entries.kinds import (
     DEFAULT_NAMESPACE,
     WILDCARD,
@@ -139,6 +140,11 @@ class Graph:
                 "redirects or failover datacenters"
             )
 
+    def spend_on_copy(self, settings: object) -> None:
+        """Counts settings that the compiled chain repeats. Raises `ChainTooLargeError`."""
+        size = size_of(settings)
+        self.spend(size.chars + 16 * size.values)
+
     def spend_on_routes(self, start: Node) -> None:
         """Counts the splits behind each route, since Envoy repeats them. Raises `ChainTooLargeError`."""
         for _, key in start.routes:
@@ -193,6 +199,8 @@ class Graph:
                 following = self._resolve(self._target(other, split.service_subset))
             splits.append((split, following.key))
             self.spend(_EDGE_COST + len(other))
+            if split.changes_headers:
+                self.spend_on_copy(split)
         return self._splitters.get(service)
 
     def _add_splitter(self, service: str) -> list[_Unfinished]:
@@ -281,6 +289,8 @@ class Graph:
             )
         if subset := (resolver.subsets or {}).get(target.subset):
             self.spend(len(subset.filter) // 4)  # the compiled chain repeats it in each target
+        if resolver.load_balancer:
+            self.spend_on_copy(resolver.load_balancer)
         defaults = self._entries.service(target.service)
         if defaults is None or not defaults.external_sni:
             return
@@ -302,8 +312,8 @@ class Graph:
         if to is None:
             return
         node.failover = found = list[str]()
-        for datacenter in to.datacenters or ("",):
-            other = _rewritten(target, to, datacenter)
+        for alternative in to.alternatives():
+            other = _rewritten(target, alternative)
             if other.id != target.id:
                 found.append(self._resolve(other, is_failover=True).name)
             else:
@@ -322,7 +332,7 @@ def _onward(target: Target, resolver: ServiceResolverConfigEntry) -> Target | No
     """Returns the target to which the resolver redirects; None if the chain ends here."""
     redirect = resolver.redirect
     if redirect is not None:
-        onward = _rewritten(target, redirect, redirect.datacenter)
+        onward = _rewritten(target, redirect)
         if onward.id != target.id:
             return onward
     if not target.subset and resolver.default_subset:
@@ -330,9 +340,7 @@ def _onward(target: Target, resolver: ServiceResolverConfigEntry) -> Target | No
     return None
 
 
-def _rewritten(
-    target: Target, to: ServiceResolverRedirect | ServiceResolverFailover, datacenter: str
-) -> Target:
+def _rewritten(target: Target, to: ServiceResolverRedirect) -> Target:
     """Returns the destination of a redirect or failover. For another service, the subset is cleared."""
     service = to.service or target.service
     subset = target.subset if service == target.service else ""
@@ -340,5 +348,5 @@ def _rewritten(
         service,
         to.service_subset or subset,
         to.namespace or target.namespace,
-        datacenter or target.datacenter,
+        to.datacenter or target.datacenter,
     )

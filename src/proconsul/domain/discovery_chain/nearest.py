@@ -34,9 +34,11 @@ def dns_failover(
     listed = failovers.get(resolver.default_subset, failovers.get(WILDCARD))
     if listed is None:
         return list(reachable.values())
-    if go_lower(listed.service) not in ("", go_lower(service)):
-        return []
-    return [reachable.pop(name) for name in listed.datacenters or () if name in reachable]
+    return [
+        reachable.pop(target.datacenter)
+        for target in listed.alternatives()
+        if target.datacenter in reachable and go_lower(target.service) in ("", go_lower(service))
+    ]
 
 
 def add_nearest(graph: Graph, request: CompileRequest, entries: ChainEntries) -> None:

@@ -25,11 +25,13 @@ from proconsul.domain.config_entries.kinds import (
     ServiceResolverSubset,
     ServiceRoute,
     ServiceRouterConfigEntry,
+    ServiceSplit,
     ServiceSplitterConfigEntry,
 )
+from proconsul.domain.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.config_entries.service_splitter import Weight
-from proconsul.domain.fields import Tag
-from proconsul.domain.json_view import DurationString
+from proconsul.domain.fields import Later, Tag
+from proconsul.domain.json_view import DurationString, LaterDuration
 from proconsul.domain.nearest import Neighbor
 from proconsul.domain.options import QueryMeta
 
@@ -55,6 +57,7 @@ class DiscoveryResolver(GoStruct, frozen=True, gc=False):
     connect_timeout_ns: Annotated[DurationString, Tag.JSON_FIRST] = 0
     target: str = ""
     failover: DiscoveryFailover | None = None
+    request_timeout_ns: LaterDuration = UNSET
 
 
 class DiscoveryRoute(GoStruct, frozen=True, gc=False):
@@ -69,6 +72,8 @@ class DiscoverySplit(GoStruct, frozen=True, gc=False):
 
     weight: Weight = 0.0
     next_node: str = ""
+    definition: Later[ServiceSplit] = UNSET
+    """Only set if the split changes headers."""
 
 
 class DiscoveryGraphNode(GoStruct, frozen=True, gc=False):
@@ -81,6 +86,7 @@ class DiscoveryGraphNode(GoStruct, frozen=True, gc=False):
     routes: list[DiscoveryRoute] | None = None
     splits: list[DiscoverySplit] | None = None
     resolver: DiscoveryResolver | None = None
+    load_balancer: Later[LoadBalancer] = UNSET
 
 
 class DiscoveryTarget(GoStruct, frozen=True, gc=False):

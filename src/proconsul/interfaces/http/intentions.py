@@ -10,6 +10,7 @@ from proconsul.domain import intention as ixn
 from proconsul.domain import mesh_requests as m
 from proconsul.domain.errors import PERMISSION_DENIED
 from proconsul.domain.golang.parse import GoDecodeError, parse_json, type_mismatch
+from proconsul.domain.intention_permissions import EVERY_REQUEST
 from proconsul.domain.json_decode import decode_struct
 from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest
@@ -32,7 +33,12 @@ _NOT_FOUND = "Intention not found"
 def view(row: ixn.Intention) -> dict[str, Any]:
     """Returns an intention as JSON. It has either an action or permissions, as in Consul 1.9 and later."""
     shown = json_view(row)
-    if row.permissions:
+    if row.jwt and row.permissions == [
+        EVERY_REQUEST
+    ]:  # this is how servers send `allow` with a JWT
+        shown["Action"] = ixn.ALLOW
+        del shown["Permissions"]
+    elif row.permissions:
         del shown["Action"]
     return shown
 

@@ -84,9 +84,11 @@ class LeafSigner:
         entries = self._authority.context.store.config_entries
         entry = entries.of_type(IngressGatewayConfigEntry, service).value
         # The lookup ignores the case of letters, but ACLs do not.
-        if entry is None or entry.name != service or not entry.tls.enabled:
+        if entry is None or entry.name != service:
             return set()
-        return {_plain_host(host) for link in services_behind(entry) for host in link.hosts or ()}
+        ports = entry.certified_ports()
+        links = (link for link in services_behind(entry) if link.port in ports)
+        return {_plain_host(host) for link in links for host in link.hosts or ()}
 
     async def sign(self, request_pem: str, identity: SpiffeServiceId | AgentId) -> ca.IssuedCert:
         """Returns a certificate for `identity`, with the chain to its root. Raises `ProconsulError`."""

@@ -23,6 +23,7 @@ from proconsul.domain.intention_entries import source_of
 from proconsul.domain.messages import MessageType
 from proconsul.runtime.workers import compute
 from proconsul.server.acl.filtering import require
+from proconsul.server.config_entries.jwt_providers import require_providers, require_unused
 from proconsul.server.reads import RequestError
 from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower
@@ -67,13 +68,16 @@ def refuse_beside_consul(context: ServerContext, kind: str) -> None:
 def check_fit(store: Store, entry: c.ConfigEntry) -> None:
     """Raises `RequestError` if writing this normalised entry of any kind would break an intention.
 
-    To check the deletion of defaults, pass empty ones.
+    To check the deletion of defaults or of a provider, pass an empty entry.
     """
     concerned: Sequence[c.ServiceIntentionsConfigEntry | None] = ()
     match entry:
         case c.ServiceIntentionsConfigEntry():
             _check_spelling(store, entry)
+            require_providers(store, entry)
             concerned = [entry]
+        case c.JWTProviderConfigEntry(json_web_key_set=None):
+            require_unused(store, entry.name)
         case c.ServiceConfigEntry():
             concerned = [store.intentions.entry(entry.name)]
         case c.ProxyConfigEntry():

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 _KINDS_OF_LATER_CONSUL = (
     "api-gateway", "exported-services", "file-system-certificate", "http-route", "inline-certificate",
-    "jwt-provider", "sameness-group", "tcp-route",
+    "sameness-group", "tcp-route",
 )  # fmt: skip
 """We ask for these too, so that we can report those that are missing here."""
 

@@ -25,6 +25,7 @@ from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore, run_steps
 from proconsul.server.acl.filtering import require
 from proconsul.server.config_entries.intentions import change_source
+from proconsul.server.config_entries.jwt_providers import providers_for
 from proconsul.server.context import ServerContext
 from proconsul.server.intentions.replication import replicator, write_datacenter
 from proconsul.server.query_cache import ScanResult
@@ -191,6 +192,9 @@ class Intentions:
                 count += len(matches[-1] or ())
                 yield
             fields: dict[str, object] = {"matches": matches}
+            rows = (row for rows in matches for row in rows or ())
+            if providers := (yield from providers_for(self._context.store, rows, call.authorizer)):
+                fields["jwt_providers"] = providers
             metadata = self._context.store.metadata
             stored = metadata.get(ROLES)
             if (roles := stored.value) and roles.removals:

@@ -135,5 +135,5 @@ def test_a_replicated_row_keeps_its_condition(condition: dict[str, Any]) -> None
 
 def test_entries_become_rows_that_allow_no_more() -> None:
     sources = [SourceIntention("web", "allow"), SourceIntention("db", "allow", peer="other")]
-    entry = ServiceIntentionsConfigEntry(name="api", sources=sources, jwt=JWT)
+    entry = ServiceIntentionsConfigEntry(name="api", sources=sources, jwt=_row(JWT=JWT).jwt or None)
     assert [(row.source_name, row.action) for row in as_rows([], [entry])] == [("web", "deny")]

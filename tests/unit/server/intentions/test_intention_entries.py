@@ -69,7 +69,7 @@ def permitted(count: int = 1, **http: Any) -> dict[str, Any]:
         (entry(DENIED, Name=""), "Name is required"),
         (entry(DENIED, Name="d*"), "partial values"),
         (entry(DENIED, DENIED | {"Name": "WEB"}), "more than once"),
-        (entry(DENIED, JWT={"Providers": [{"Name": "a"}]}), "JWT is not supported"),
+        (entry(DENIED, JWT={"Providers": [{"Name": ""}]}), "JWT provider name is required"),
         (entry(DENIED | {"Peer": "a"}), "no cluster peering"),
         (entry(DENIED | {"Type": "a"}), "Type must be"),
         (entry({"Name": "web"}), "Action must be set"),

@@ -67,6 +67,7 @@ export interface Intention {
   DestinationName: string;
   Action?: string;
   Permissions?: object[];
+  JWT?: object;
   Description: string;
   Precedence: number;
   ModifyIndex: number;

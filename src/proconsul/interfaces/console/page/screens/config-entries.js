@@ -38,6 +38,7 @@ const KINDS = {
   "service-splitter": { Splits: [{ Weight: 100, Service: "" }] },
   "service-router": { Routes: [{ Match: { HTTP: { PathPrefix: "/" } }, Destination: { Service: "" } }] },
   "service-intentions": { Sources: [{ Name: "", Action: "allow" }] },
+  "jwt-provider": { Issuer: "", JSONWebKeySet: { Remote: { URI: "" } } },
   "proxy-defaults": { Name: "global", MeshGateway: { Mode: "local" } },
   "ingress-gateway": { Listeners: [{ Port: 8080, Protocol: "tcp", Services: [{ Name: "" }] }] },
   "terminating-gateway": { Services: [{ Name: "" }] },

@@ -64,6 +64,7 @@ function verdict(source, destination) {
     if (Allowed) return notice("good", `${source} may call ${destination}`, test);
     // The API answers for connections, and so it denies where rules for requests decide.
     if (match?.Permissions) return notice("warn", "It depends on the HTTP request", test);
+    if (match?.JWT && match.Action === "allow") return notice("warn", "It depends on the request's JWT", test);
     return notice("bad", `${source} may not call ${destination}`, test);
   });
 }
@@ -128,7 +129,9 @@ export function editIntention(intention) {
       ${!action && codeField("Permissions, as JSON", "Permissions", permissions, 8)}
       ${textField("Description", "Description", intention.Description)}`,
     async submit(fields) {
-      const changed = { ...intention, ...fields, Permissions: JSON.parse(fields.Permissions ?? "null") };
+      // The JWT belongs to the service-intentions entry, which keeps it.
+      const Permissions = JSON.parse(fields.Permissions ?? "null");
+      const changed = { ...intention, ...fields, Permissions, JWT: undefined };
       if (intention.ID) await update(path`connect/intentions/${intention.ID}`, intention, changed);
       else await send("POST", "connect/intentions", {}, changed);
       return `Saved the intention ${fields.SourceName} → ${fields.DestinationName}.`;

@@ -1,0 +1,73 @@
+"""Programs for `routing_site.py`: `python routing_peers.py DIRECTORY HTTP_PORT HTTPS_PORT SDS_PORT`.
+
+They are an application that misbehaves on request, a web server for `keys.json`, and an SDS server.
+The latter two use `cert.pem` and `key.pem`. All files are in DIRECTORY.
+"""
+
+from __future__ import annotations
+
+import os
+import ssl
+import sys
+import threading
+from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import grpc
+from envoy.extensions.transport_sockets.tls.v3.secret_pb2 import Secret
+from envoy.service.discovery.v3.discovery_pb2 import DiscoveryRequest, DiscoveryResponse
+
+_calls: Counter[str] = Counter()
+
+
+class Application(SimpleHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
+    def do_GET(self) -> None:
+        _calls[self.path] += 1
+        if self.headers["Upgrade"]:
+            self.wfile.write(
+                b"HTTP/1.1 101 OK\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n"
+            )
+            self.wfile.writelines(self.rfile)
+        elif "hangs" in self.path:
+            self.rfile.read()
+        else:
+            self.send_response(500 if "fails-once" in self.path and _calls[self.path] == 1 else 200)
+            self.send_header("Content-Length", "0")
+            self.end_headers()
+
+
+def _secrets(requests: Iterator[bytes], _context: object) -> Iterator[bytes]:
+    for request in map(DiscoveryRequest.FromString, requests):
+        if not request.response_nonce:
+            secret = Secret(name=request.resource_names[0])
+            secret.tls_certificate.certificate_chain.inline_string = Path("cert.pem").read_text()
+            secret.tls_certificate.private_key.inline_string = Path("key.pem").read_text()
+            response = DiscoveryResponse(version_info="1", nonce="1", type_url=request.type_url)
+            response.resources.add().Pack(secret)
+            yield response.SerializeToString()
+
+
+def serve(http_port: int, https_port: int, sds_port: int) -> None:
+    methods = {"StreamSecrets": grpc.stream_stream_rpc_method_handler(_secrets)}
+    service = grpc.method_handlers_generic_handler(
+        "envoy.service.secret.v3.SecretDiscoveryService", methods
+    )
+    sds = grpc.server(ThreadPoolExecutor(8), [service])
+    sds.add_insecure_port(f"127.0.0.1:{sds_port}")
+    sds.start()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain("cert.pem", "key.pem")
+    files = ThreadingHTTPServer(("127.0.0.1", https_port), SimpleHTTPRequestHandler)
+    files.socket = context.wrap_socket(files.socket, server_side=True)
+    threading.Thread(target=files.serve_forever, daemon=True).start()
+    ThreadingHTTPServer(("127.0.0.1", http_port), Application).serve_forever()
+
+
+if __name__ == "__main__":
+    os.chdir(sys.argv[1])
+    serve(*map(int, sys.argv[2:]))
