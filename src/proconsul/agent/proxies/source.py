@@ -175,8 +175,8 @@ class ProxySource:
             if isinstance(last, MeshGatewaySnapshot):
                 # Envoy keeps its routes, and would go on saying that it is ready
                 refused = replace(last, banner=Banner.TOKEN_REFUSED)
-                yield await compute(mesh_gateway_resources, refused, assembly)
-                await asyncio.sleep(LAST_PUSH_S)
+                yield await compute(mesh_gateway_resources, refused, assembly)  # noqa: ASYNC120 - a cancelled stream needs no error
+                await asyncio.sleep(LAST_PUSH_S)  # noqa: ASYNC120 - the same
             raise
         finally:
             unsubscribe()

@@ -124,7 +124,7 @@ def reports(
 
         return documents.encoded(await documents.details(context, raft, views))
 
-    async def clock(_request: DCSpecificRequest, _call: Call) -> ServerClock:
+    async def clock(_request: DCSpecificRequest, _call: Call) -> ServerClock:  # noqa: ASYNC124 - as all handlers
         return ServerClock(port.node, context.unix_ns() / 1e9)
 
     async def dial_back(request: DialBackRequest, _call: Call) -> str:

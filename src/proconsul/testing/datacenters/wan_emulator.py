@@ -108,7 +108,7 @@ def _divert(bridge: str) -> int:
     netns.ip_batch([
         f"link set {_DEVICE} txqueuelen 20000 up",
         f"route add default dev {_DEVICE} table 100",
-        f"rule add iif {bridge} table 100",
+        f"rule add iif {bridge} table 100",  # codespell:ignore iif
     ])  # fmt: skip
     return device
 
