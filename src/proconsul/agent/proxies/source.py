@@ -204,8 +204,8 @@ class ProxySource:
             if isinstance(builder.snapshot, MeshGatewaySnapshot):
                 # Envoy keeps its routes, and would go on saying that it is ready
                 refused = replace(builder.snapshot, banner=Banner.TOKEN_REFUSED)
-                yield await builder.build(NodeService(MESH_GATEWAY), refused, builder.options)
-                await asyncio.sleep(LAST_PUSH_S)
+                yield await builder.build(NodeService(MESH_GATEWAY), refused, builder.options)  # noqa: ASYNC120 - a cancelled stream needs no error
+                await asyncio.sleep(LAST_PUSH_S)  # noqa: ASYNC120 - the same
             raise
         finally:
             unsubscribe()
