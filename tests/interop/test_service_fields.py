@@ -45,7 +45,10 @@ def sample(type_: Any, name: str, key: str = "encode_name") -> Any:
         item = sample(get_args(type_)[-1], name, key)
         return [item] if get_origin(type_) is list else {"key": item}
     if isinstance(type_, type) and issubclass(type_, Struct):
-        return samples(untagged(type_, Tag.NO_CONFIG), key)
+        values = samples(untagged(type_, Tag.NO_CONFIG), key)
+        if name == "proxy":  # its modes are not those of mesh gateways
+            values["Mode" if "Mode" in values else "mode"] = "transparent"
+        return values
     if type_ in (str, Any):
         return CONSTRAINED.get(name, name.replace("_", "-"))
     return True if type_ is bool else sum(name.encode())

@@ -66,6 +66,10 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "connect envoy": (".envoy.command:command", "Runs or configures Envoy"),
     "connect expose": (".connect.expose:COMMAND", "Exposes a service through an ingress gateway"),
     "connect proxy": (".connect.proxy:command", "Runs the built-in proxy of the service mesh"),
+    "connect redirect-traffic": (
+        ".connect.redirect_traffic:COMMAND",
+        "Redirects traffic through a transparent proxy",
+    ),
     "debug": (".debug:DEBUG", "Records a debugging archive for operators"),
     "dev": (
         "proconsul.testing.dev:COMMAND",

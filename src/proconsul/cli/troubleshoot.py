@@ -46,7 +46,8 @@ def _upstreams(dump: Any) -> tuple[dict[str, Any], dict[str, Any]]:
         name = listener["name"].removeprefix("prepared_query:").partition(":")[0]
         if name == "outbound_listener":
             for chain in listener.get("filter_chains", ()):
-                by_ip |= dict.fromkeys(_find(chain, "address_prefix"), chain)
+                if _clusters(dump, chain):  # the others refuse reserved networks
+                    by_ip |= dict.fromkeys(_find(chain, "address_prefix"), chain)
         elif not name.startswith(("public_listener", "exposed_path")):
             by_id[name] = listener
     return by_id, by_ip

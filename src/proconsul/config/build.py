@@ -169,14 +169,13 @@ class Builder:
             config_entries=bootstrap_entries(
                 get("config_entries.bootstrap", ()),
                 self._m.origin("config_entries.bootstrap"),
-                self._warnings,
             ),
             central_service_config=get("enable_central_service_config"),
         )
 
     def _service(self, tree: Tree) -> dict[str, Any]:
         source = self._m.origin("services")
-        return service_body(without_later_settings(tree, source, self._warnings), source)
+        return service_body(without_later_settings(tree, source), source)
 
     def _ports(self) -> model.Ports:
         values: dict[str, int] = {}

@@ -16,7 +16,7 @@ from proconsul.domain.definitions import CheckType, DefinitionError, validate_st
 from proconsul.domain.fields import declared_fields
 from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.json_decode import decode_service_definition
-from proconsul.domain.later_fields import WITHOUT_EFFECT, without_field, without_later_fields
+from proconsul.domain.later_fields import without_later_fields
 from proconsul.domain.registration import service_problem
 from proconsul.util.goduration import format_duration_ns
 from proconsul.util.naming import go_name
@@ -125,9 +125,7 @@ def _go_nested(tree: Mapping[str, Any], schema: Mapping[str, Any]) -> dict[str, 
     return _go(tree, schema, _CHECK_OF_SERVICE if schema is CHECK else _SPECIAL)
 
 
-def without_later_settings(
-    service: Mapping[str, Any], source: str, warnings: list[str]
-) -> Mapping[str, Any]:
+def without_later_settings(service: Mapping[str, Any], source: str) -> Mapping[str, Any]:
     """Returns the definition without the unknown settings. Raises SettingError."""
     known = without_later_fields(service)
     if known.unsupported:
@@ -136,10 +134,6 @@ def without_later_settings(
             f'service "{_name(service)}": {path} is not supported yet',
             key=f"services.{path}", source=source, remedy=remedy,
         )  # fmt: skip
-    if known.idle:
-        warnings.append(
-            f'service "{_name(service)}": these settings have no effect: {", ".join(known.idle)}'
-        )
     return known.service
 
 
@@ -150,9 +144,7 @@ def _name(service: Mapping[str, Any]) -> str:
 _BOOTSTRAP = "config_entries.bootstrap"
 
 
-def bootstrap_entries(
-    raw: Sequence[Mapping[str, Any]], source: str, warnings: list[str]
-) -> tuple[Any, ...]:
+def bootstrap_entries(raw: Sequence[Mapping[str, Any]], source: str) -> tuple[Any, ...]:
     """Returns the entries, normalised and validated. Raises SettingError with Consul's message."""
     if not raw:
         return ()
@@ -163,7 +155,7 @@ def bootstrap_entries(
     entries = []
     for at, raw_entry in enumerate(raw):
         try:
-            entry = from_map(dict(_without_later_fields(raw_entry, at, warnings))).normalize()
+            entry = from_map(dict(raw_entry)).normalize()
             entry.validate()
         except (ConfigEntryError, InvalidEntryError, WeakDecodeError) as error:
             raise SettingError(
@@ -174,16 +166,3 @@ def bootstrap_entries(
             ) from None
         entries.append(entry)
     return tuple(entries)
-
-
-def _without_later_fields(
-    entry: Mapping[str, Any], at: int, warnings: list[str]
-) -> Mapping[str, Any]:
-    """Removes fields since Consul 1.9 from proxies' defaults, with a warning, as in service definitions."""
-    for path, consequence in WITHOUT_EFFECT.items():
-        section, _, name = path.partition(".")
-        if section == "proxy":
-            entry, is_wanted = without_field(entry, name)
-            if is_wanted:
-                warnings.append(f"{_BOOTSTRAP}[{at}]: {name} has no effect: {consequence}")
-    return entry

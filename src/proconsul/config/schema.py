@@ -16,7 +16,7 @@ from msgspec import Struct
 from proconsul.domain.base import non_optional
 from proconsul.domain.definitions import CheckDefinition, CheckType, ServiceBody
 from proconsul.domain.fields import Tag, untagged
-from proconsul.domain.later_fields import UNSUPPORTED, WITHOUT_EFFECT
+from proconsul.domain.later_fields import UNSUPPORTED
 
 
 class ValueKind(Enum):
@@ -116,7 +116,7 @@ def _service_section(*, is_sidecar: bool = False) -> dict[str, Spec]:
     """Returns the keys of `ServiceBody`, and those of later versions, which are reported by name."""
     service = _section_of(ServiceBody)
     service["proxy"]["expose"]["port"] = _I
-    for path in (*WITHOUT_EFFECT, *UNSUPPORTED):
+    for path in UNSUPPORTED:
         *parents, key = path.split(".")
         section: Any = service
         for name in parents:

@@ -41,6 +41,10 @@ TERMINATING_GATEWAY = "terminating-gateway"
 INGRESS_GATEWAY = "ingress-gateway"
 GATEWAY_KINDS = frozenset({MESH_GATEWAY, TERMINATING_GATEWAY, INGRESS_GATEWAY})
 
+DIRECT, TRANSPARENT = "direct", "transparent"
+STRICT, PERMISSIVE = "strict", "permissive"
+OUTBOUND_PORT = 15001
+
 _LATER = Tag.OMIT_EMPTY | Tag.AFTER_CONSUL_1_8
 
 
@@ -150,7 +154,13 @@ class ExposeConfig(GoStruct, frozen=True, gc=False):
 
 
 class TransparentProxyConfig(GoStruct, frozen=True, gc=False):
-    """Clients expect this object in the defaults of proxies. Any setting in it is refused."""
+    """The settings of a proxy whose mode is `transparent`."""
+
+    FIELD_TAGS = Tag.OMIT_EMPTY | Tag.SNAKE_CASE
+
+    outbound_listener_port: Int64 = 0
+    """0 stands for `OUTBOUND_PORT`."""
+    dialed_directly: bool = False
 
 
 class ConnectProxyConfig(GoStruct, frozen=True, gc=False):
@@ -168,6 +178,8 @@ class ConnectProxyConfig(GoStruct, frozen=True, gc=False):
     expose: ExposeConfig = ExposeConfig()
     local_service_socket_path: Annotated[str | UnsetType, _LATER] = UNSET
     access_logs: Annotated[AccessLogs | UnsetType | None, _LATER] = UNSET
+    mode: Annotated[str | UnsetType, _LATER] = UNSET
+    transparent_proxy: Annotated[TransparentProxyConfig | UnsetType | None, _LATER] = UNSET
 
 
 class ServiceConnect(GoStruct, frozen=True, gc=False):

@@ -6,17 +6,11 @@ underscores are ignored here.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple, TypeAlias
 
-WITHOUT_EFFECT = {
-    "proxy.transparent_proxy": "only upstreams that are named are reached",
-}
-"""Fields that can be ignored, with the consequence."""
-
 UNSUPPORTED = {
-    "proxy.mode": "Name each upstream with a local_bind_port",
-    "proxy.mutual_tls_mode": "Remove it: the proxy takes mutual TLS only",
+    "proxy.mutual_tls_mode": "Set MutualTLSMode in service-defaults",
 }
 """Fields that cannot be ignored, because the service would not be reachable, or reach others; with the
 remedy."""
@@ -24,7 +18,7 @@ remedy."""
 SERVICES = ("", "connect.sidecar_service.")
 """Prefixes of paths: a service, and the sidecar that may be defined in it."""
 
-_ORDINARY = frozenset({"default", "direct", "strict"})
+_ORDINARY = frozenset({"default", "strict"})
 """Values that request the normal behaviour."""
 
 
@@ -33,8 +27,6 @@ class Known(NamedTuple):
 
     service: Mapping[str, Any]
     """The remaining fields: those that exist here, and those in `unsupported`."""
-    idle: list[str]
-    """Fields that were removed although they requested something, each with the consequence."""
     unsupported: dict[str, str]
     """Paths of fields that cannot be ignored, with the remedy."""
 
@@ -55,25 +47,15 @@ def _tree(paths: Iterable[str]) -> _Paths:
 
 
 _REMEDIES = {prefix + path: text for prefix in SERVICES for path, text in UNSUPPORTED.items()}
-_CONSEQUENCES = {
-    prefix + path: text for prefix in SERVICES for path, text in WITHOUT_EFFECT.items()
-}
-_LATER = _tree((*_REMEDIES, *_CONSEQUENCES))
+_LATER = _tree(_REMEDIES)
 
 
 def without_later_fields(service: Mapping[str, Any]) -> Known:
-    """Removes fields that can be ignored, and fields that request nothing."""
+    """Removes the unsupported fields that request nothing."""
     wanted: set[str] = set()
-    rest = _cut(service, _LATER, wanted, _REMEDIES)
-    idle = [f"{path} ({text})" for path, text in _CONSEQUENCES.items() if path in wanted]
+    rest = _cut(service, _LATER, wanted)
     unsupported = {path: text for path, text in _REMEDIES.items() if path in wanted}
-    return Known(rest, idle, unsupported)
-
-
-def without_field(service: Mapping[str, Any], path: str) -> tuple[Mapping[str, Any], bool]:
-    """Returns the definition without a field, and whether the field requested something."""
-    wanted: set[str] = set()
-    return _cut(service, _tree([path]), wanted, ()), bool(wanted)
+    return Known(rest, unsupported)
 
 
 def _has_effect(value: Any) -> bool:
@@ -82,23 +64,21 @@ def _has_effect(value: Any) -> bool:
     return bool(value) and not (isinstance(value, str) and value in _ORDINARY)
 
 
-def _cut(value: Any, paths: _Paths, wanted: set[str], kept: Container[str]) -> Any:
+def _cut(value: Any, paths: _Paths, wanted: set[str]) -> Any:
     """Returns `value` without the fields of `paths`. Searches the items of lists, too.
 
-    The paths of fields that request something are added to `wanted`. Such a field is not removed if its
-    path is in `kept`.
+    Fields that request something stay, and their paths are added to `wanted`.
     """
     if isinstance(value, list):
-        return [_cut(item, paths, wanted, kept) for item in value]
+        return [_cut(item, paths, wanted) for item in value]
     if not isinstance(value, Mapping):
         return value
     rest = {}
     for key, item in value.items():
         below = paths.get(key.lower().replace("_", ""))
         if not isinstance(below, str):
-            rest[key] = item if below is None else _cut(item, below, wanted, kept)
+            rest[key] = item if below is None else _cut(item, below, wanted)
         elif _has_effect(item):
             wanted.add(below)
-            if below in kept:
-                rest[key] = item
+            rest[key] = item
     return rest

@@ -8,6 +8,7 @@ from typing import Any, get_args
 
 from msgspec import Struct
 
+from proconsul.domain.catalog import DIRECT, STRICT
 from proconsul.domain.federation import FederationStateRequest
 from proconsul.domain.fields import Field, Tag, declared_fields
 from proconsul.util.unsupported import asks_nothing
@@ -49,6 +50,8 @@ def _is_used(field: Field, value: Any) -> bool:
         return any(_is_used(part, getattr(value, part.name)) for part in inner)
     if value == 0 and field.default is None:  # such as a limit of 0
         return True
+    if (field.name, value) in (("mode", DIRECT), ("mutual_tls_mode", STRICT)):
+        return False  # Consul 1.8 always behaves this way
     return bool(value) and value != field.default and not asks_nothing(field.name, value)
 
 

@@ -19,6 +19,7 @@ from proconsul.domain.discovery_chain.types import (
 )
 from proconsul.domain.intention import ALLOW, DENY, Intention
 from proconsul.domain.intention_permissions import IntentionJWTRequirement, IntentionPermission
+from proconsul.util.gocase import go_lower
 
 Grant: TypeAlias = bool | tuple[IntentionPermission, ...]
 """A source may do everything, nothing, or what the first matching permission allows."""
@@ -70,6 +71,26 @@ def _require(
     if not usable:
         return [replace(permission, action=DENY)]
     return [IntentionPermission(REQUIRE_JWT, permission.http, IntentionJWTRequirement(usable))]
+
+
+def allowed_destinations(
+    intentions: Iterable[Intention], services: Iterable[str], *, default_allows: bool
+) -> list[str]:
+    """Returns the names that a source may call with some requests: of its intentions, and of `services`.
+
+    The intentions must match the source, and be in the order of precedence.
+    """
+    verdicts: dict[str, bool] = {}
+    for intention in intentions:
+        namespace = intention.destination_namespace
+        if not intention.is_foreign and namespace in (kinds.DEFAULT_NAMESPACE, kinds.WILDCARD):
+            may_call = bool(grant_of(intention, default_allows=default_allows))
+            verdicts.setdefault(intention.destination_name, may_call)
+    others, names = verdicts.pop(kinds.WILDCARD, default_allows), dict[str, str]()
+    for name in (*verdicts, *services):
+        if verdicts.get(name, others):
+            names.setdefault(go_lower(name), name)
+    return sorted(names.values())
 
 
 def health_of(node: CheckServiceNode, *, only_passing: bool = False) -> tuple[bool, int]:

@@ -9,11 +9,16 @@ from typing import Any
 
 from proconsul.domain.catalog import (
     CONNECT_PROXY,
+    DIRECT,
     INGRESS_GATEWAY,
     MESH_GATEWAY,
     META_WAN_FEDERATION,
+    PERMISSIVE,
+    STRICT,
+    TRANSPARENT,
     ExposePath,
     NodeService,
+    TransparentProxyConfig,
     Upstream,
     Weights,
 )
@@ -144,6 +149,19 @@ def _free_form_problem(value: object, nulls: bool, levels: int) -> str | None:
     return None
 
 
+def mode_problems(
+    mode: object, settings: TransparentProxyConfig | None, mutual_tls_mode: object = ""
+) -> Iterator[str]:
+    """Yields what is wrong with the settings for transparent mode, of a proxy or in the defaults."""
+    if mode and mode not in (DIRECT, TRANSPARENT):
+        yield f'Invalid Proxy Mode: {go_quote(str(mode))}. Must be "direct" or "transparent"'
+    if settings and not 0 <= settings.outbound_listener_port <= _PORT_MAX:
+        yield f"TransparentProxy.OutboundListenerPort must be between 0 and {_PORT_MAX}"
+    if mutual_tls_mode and mutual_tls_mode not in (STRICT, PERMISSIVE):
+        shown = go_quote(str(mutual_tls_mode))
+        yield f'Invalid MutualTLSMode {shown}. Must be one of "", "strict", or "permissive".'
+
+
 def check_service(service: NodeService) -> list[str]:
     """Returns all errors in the ports of a service, and in the definition of a proxy or gateway."""
     proxy, kind = service.proxy, service.kind
@@ -160,6 +178,7 @@ def check_service(service: NodeService) -> list[str]:
         wrong += (f"Proxy.AccessLogs: {problem}" for problem in proxy.access_logs.problems())
     if problem := _socket_problem(proxy.local_service_socket_path or ""):
         wrong.append(f"Proxy.LocalServiceSocketPath {problem}")
+    wrong += mode_problems(proxy.mode, proxy.transparent_proxy or None)
     if kind == CONNECT_PROXY:
         if not proxy.destination_service_name.strip():
             wrong.append(
@@ -183,6 +202,7 @@ def check_service(service: NodeService) -> list[str]:
             ("LocalServicePort", proxy.local_service_port),
             ("LocalServiceSocketPath", proxy.local_service_socket_path),
             ("Upstreams", proxy.upstreams),
+            ("Mode", proxy.mode == TRANSPARENT),
         ):
             if value:
                 wrong.append(f"The Proxy.{name} configuration is invalid for a {kind}")

@@ -43,11 +43,12 @@ from proconsul.envoy.resources import (
 )
 from proconsul.envoy.routes import virtual_host
 from proconsul.envoy.settings import Settings
+from proconsul.envoy.transparent import Interception, Outbound, add_outbound, intercept
 from proconsul.envoy.upstreams import ResolvedUpstream, add_clusters
 
 PUBLIC_LISTENER = "public_listener"
 LOCAL_APP = "local_app"
-_UPSTREAM_HATCHES = ("envoy_cluster_json", "envoy_listener_json")
+UPSTREAM_HATCHES = ("envoy_cluster_json", "envoy_listener_json")
 
 
 class SidecarSnapshot(Struct, frozen=True):
@@ -66,6 +67,9 @@ class SidecarSnapshot(Struct, frozen=True):
     """Exposed checks may be called only from there, and from the loopback."""
     application_socket: str = ""
     """A Unix socket that replaces `application`, except for exposed paths."""
+    outbound: Outbound | None = None
+    interception: Interception | None = None
+    """Both are set in transparent mode."""
 
 
 def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> ResourceSet:
@@ -89,16 +93,28 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
     )
     if settings.text("envoy_public_listener_json"):
         assembly.add(PUBLIC_LISTENER, _custom_public_listener, inbound, config)
+        if snapshot.interception and snapshot.interception.is_permissive:
+            assembly.leave_out("permissive mode", "remove envoy_public_listener_json to use it")
     elif chains := add_inbound(assembly, inbound):
         is_balanced = _is_balanced(assembly, config, "balance_inbound_connections")
         limit = settings.number("max_inbound_connections")
-        assembly.add(PUBLIC_LISTENER, _public_listener, snapshot.public, chains, limit, is_balanced)
+        assembly.add(
+            PUBLIC_LISTENER,
+            _public_listener,
+            snapshot.public,
+            chains,
+            limit,
+            is_balanced,
+            snapshot.interception,
+        )
     for bind, upstream in _usable_upstreams(snapshot, assembly):
         key = (service, bind.name)
         assembly.share_group(bind.listener, key, add_clusters, service, upstream)
         hatches = upstream.config if upstream.config and upstream.is_plain else None
         is_balanced = _is_balanced(assembly, upstream.config, "balance_outbound_connections")
         assembly.add(bind.listener, _upstream_listener, bind, upstream.chain, hatches, is_balanced)
+    if snapshot.outbound:
+        add_outbound(assembly, service, snapshot.outbound)
     for path in snapshot.exposed:
         hosts = (snapshot.public.host, snapshot.application.host, snapshot.agent_address)
         assembly.add(f"exposed port {path.listener_port}", _exposed, path, *hosts)
@@ -122,7 +138,7 @@ def _usable_upstreams(
     usable, owners = [], dict[str, str]()
     for bind, upstream in snapshot.upstreams:
         settings = Settings(upstream.config)
-        hatches = [name for name in _UPSTREAM_HATCHES if settings.text(name)]
+        hatches = [name for name in UPSTREAM_HATCHES if settings.text(name)]
         if hatches and not upstream.is_plain:
             reason = "config entries route this upstream, so remove either them or the setting"
             assembly.leave_out(f"{hatches[0]} of {bind.listener}", reason)
@@ -146,9 +162,11 @@ def _custom_cluster_name(config: Mapping[str, Any] | None) -> str:
 
 def _cluster_owners(snapshot: SidecarSnapshot) -> dict[str, str]:
     """Returns the identity behind each generated cluster, by the cluster's name."""
+    upstreams = [upstream for _, upstream in snapshot.upstreams]
+    upstreams += snapshot.outbound.upstreams.values() if snapshot.outbound else ()
     return {LOCAL_APP: LOCAL_APP} | {
         target_cluster(upstream.chain, key): target.identity
-        for _, upstream in snapshot.upstreams
+        for upstream in upstreams
         for key, target in upstream.targets.items()
     }
 
@@ -168,15 +186,22 @@ def _application(
 
 
 def _public_listener(
-    bind: Bind, chains: list[bytes], connections_max: int | None, is_balanced: bool
+    bind: Bind,
+    chains: list[bytes],
+    connections_max: int | None,
+    is_balanced: bool,
+    interception: Interception | None,
 ) -> Part:
     """Envoy counts connections for each filter chain, so with a limit all callers share the first."""
     listener = inspecting_listener(bind, chains[:1] if connections_max else chains)
+    if interception and 0 < interception.port < 65536 and interception.port != bind.port:
+        intercept(listener, interception, LOCAL_APP)
     if connections_max:
         limit = ConnectionLimit(
             stat_prefix="inbound_connection_limit", max_connections={"value": connections_max}
         )
-        listener.filter_chains[0].filters.insert(0, network_filter("connection_limit", limit))
+        for chain in listener.filter_chains:
+            chain.filters.insert(0, network_filter("connection_limit", limit))
     if is_balanced:
         listener.connection_balance_config.exact_balance.SetInParent()
     yield XdsResource.of(bind.listener, listener)

@@ -23,6 +23,7 @@ from proconsul.domain import options as o
 from proconsul.domain import prepared_query as q
 from proconsul.domain import promotion as p
 from proconsul.domain import session as ss
+from proconsul.domain import virtual_ips as vip
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.enforce import ACLAuthorizationResponse, RemoteACLAuthorizationRequest
@@ -258,6 +259,13 @@ CATALOG_GATEWAY_SERVICES = Method(
 )
 INTERNAL_GATEWAY_SERVICE_DUMP = Method(
     "Internal.GatewayServiceDump", o.ServiceSpecificRequest, gw.IndexedServiceDump
+)
+CATALOG_VIRTUAL_IP = Method("Catalog.VirtualIPForService", o.ServiceSpecificRequest, str)
+INTERNAL_IMPLICIT_UPSTREAMS = Method(
+    "Internal.ImplicitUpstreams", vip.ImplicitUpstreamsRequest, vip.IndexedImplicitUpstreams
+)
+INTERNAL_ASSIGN_VIRTUAL_IPS = _write(
+    "Internal.AssignVirtualIPs", vip.ManualVIPsRequest, vip.ManualVIPsResponse
 )
 INTERNAL_NEAREST_DATACENTERS = Method(
     "Internal.NearestDatacenters", o.DCSpecificRequest, list[Neighbor]

@@ -13,6 +13,7 @@ from proconsul.server.agent_ca.endpoints import agent_ca
 from proconsul.server.ca.endpoints import certificate_authority
 from proconsul.server.catalog.coordinates import nearest_datacenters
 from proconsul.server.catalog.endpoints import catalog
+from proconsul.server.catalog.virtual_ips import virtual_ips
 from proconsul.server.config_entries.endpoints import config_entries
 from proconsul.server.config_entries.ranking import datacenter_ranking
 from proconsul.server.enrolment.endpoints import enrolment
@@ -48,6 +49,7 @@ def subsystems(server: Server) -> list[Subsystem]:
         datacenter_ranking(context, network.router, network.connections.ping),
         intentions(context),
         catalog(context, wan, datacenters),
+        virtual_ips(context),
         key_value_store(context),
         sessions(context),
         prepared_queries(context, server.acl, datacenters),

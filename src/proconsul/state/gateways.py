@@ -8,14 +8,17 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from proconsul.domain.catalog import CONSUL_SERVICE, NodeService, ServiceName
+from proconsul.domain.config_entries.destination import DestinationConfig
 from proconsul.domain.config_entries.kinds import (
     INGRESS_GATEWAY,
+    SERVICE_DEFAULTS,
     TERMINATING_GATEWAY,
     WILDCARD,
     ConfigEntry,
+    ServiceConfigEntry,
 )
 from proconsul.domain.gateways import GatewayService, services_behind
-from proconsul.state.tables import GATEWAY_SERVICES, InstanceKey
+from proconsul.state.tables import GATEWAY_SERVICES, InstanceKey, Tables, entry_key
 from proconsul.state.transaction import Transaction
 from proconsul.util.gocase import go_lower
 
@@ -27,6 +30,10 @@ def entry_written(
     tx: Transaction, existing: ConfigEntry | None, entry: ConfigEntry, index: int
 ) -> None:
     """Must be called before a config entry is written. The gateway's services get `index`."""
+    if _destination(entry):
+        _destination_written(tx, entry.name, index)
+    elif _destination(existing):
+        _destination_vanished(tx, entry.name)
     if entry.KIND not in _KINDS:
         return
     if existing is not None and _links(existing) == _links(entry):
@@ -34,7 +41,8 @@ def entry_written(
     _drop(tx, entry.name)
     rows, gateway = list(services_behind(entry)), go_lower(entry.name)
     has_wildcard = any(row.service.name == WILDCARD for row in rows)
-    names = sorted(_typical_names(tx)) if has_wildcard else []
+    external = destinations(tx.t) if entry.KIND == TERMINATING_GATEWAY else {}
+    names = sorted({*_typical_names(tx), *external}) if has_wildcard else []
     for row in rows:
         if row.service.name == WILDCARD:
             for name in names:
@@ -51,6 +59,8 @@ def _links(entry: ConfigEntry) -> object:
 
 def entry_deleted(tx: Transaction, kind: str, name: str) -> None:
     """Must be called before a config entry is deleted."""
+    if _destination(tx.t.config_entries.get(entry_key(kind, name))):
+        _destination_vanished(tx, name)
     if kind in _KINDS:
         _drop(tx, name)
         _changed(tx, tx.index)
@@ -72,10 +82,40 @@ def service_written(tx: Transaction, service: NodeService) -> None:
 
 def service_vanished(tx: Transaction, name: str) -> None:
     """Must be called when a service has lost its last instance. Wildcards no longer lead there."""
+    remains = _destination(tx.t.config_entries.get(entry_key(SERVICE_DEFAULTS, name)))
+    _unlink_wildcards(tx, name, (INGRESS_GATEWAY,) if remains else _KINDS)
+
+
+def _unlink_wildcards(tx: Transaction, name: str, kinds: tuple[str, ...]) -> None:
     for key in sorted(tx.t.gateway_names.get(go_lower(name), ())):
-        if tx.t.gateway_services[key].from_wildcard:
+        row = tx.t.gateway_services[key]
+        if row.from_wildcard and row.gateway_kind in kinds:
             _remove(tx, key)
             _changed(tx, tx.index)
+
+
+def destinations(t: Tables) -> dict[str, DestinationConfig]:
+    """Returns the services that `service-defaults` define by their addresses, and not the catalog."""
+    entries = t.config_entries.values()
+    return {entry.name: found for entry in entries if (found := _destination(entry))}
+
+
+def _destination(entry: ConfigEntry | None) -> DestinationConfig | None:
+    return (entry.destination or None) if isinstance(entry, ServiceConfigEntry) else None
+
+
+def _destination_written(tx: Transaction, name: str, index: int) -> None:
+    for gateway, _, port in sorted(tx.t.gateway_names.get(WILDCARD, ())):
+        row = tx.t.gateway_services[gateway, WILDCARD, port]
+        is_linked = (gateway, go_lower(name), port) in tx.t.gateway_services
+        if row.gateway_kind == TERMINATING_GATEWAY and not is_linked:
+            _put(tx, _from_wildcard(row, name), index)
+            _changed(tx, index)
+
+
+def _destination_vanished(tx: Transaction, name: str) -> None:
+    if go_lower(name) not in tx.t.service_names:
+        _unlink_wildcards(tx, name, _KINDS)
 
 
 def _typical_names(tx: Transaction) -> set[str]:

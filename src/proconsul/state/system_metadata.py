@@ -57,6 +57,10 @@ class MetadataQueries:
         """Returns a row. A missing one has an empty value and the index 0."""
         return METADATA.rows(self._tables()).get(key) or SystemMetadataEntry(key)
 
+    def version(self) -> QueryResult[None]:
+        """Returns the index and the watch of all records, without decoding any."""
+        return self._result(None)
+
     def has_records(self) -> bool:
         """Returns True if snapshots of this state are unreadable for Consul 1.8."""
         return bool(METADATA.rows(self._tables()))

@@ -188,7 +188,7 @@ def test_settings_of_services_that_later_versions_added_are_kept() -> None:
 @pytest.mark.parametrize(
     ("proxy", "key", "remedy"),
     [
-        ('mode = "transparent"', "mode", "Name each upstream"),
+        ('mutual_tls_mode = "permissive"', "mutual_tls_mode", "in service-defaults"),
     ],
 )  # fmt: skip
 def test_a_proxy_that_would_do_less_than_its_definition_says_is_an_error(

@@ -20,6 +20,7 @@ from proconsul.domain import catalog, mesh_requests
 from proconsul.domain.acl.requests import ACLTokenGetRequest
 from proconsul.domain.acl.types import ID_SECRET
 from proconsul.domain.config_entries import kinds
+from proconsul.domain.config_entries.destination import DestinationConfig
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.errors import QUERY_NOT_FOUND
 from proconsul.domain.gateways import GatewayService
@@ -53,6 +54,10 @@ class Instances(Struct, frozen=True):
     endpoints: tuple[ClusterEndpoint, ...] = ()
     terminating: frozenset[ClusterEndpoint] = frozenset()
     """The `endpoints` that are terminating gateways."""
+    virtual: frozenset[str] = frozenset()
+    """The addresses that sidecars have with the tag `virtual`, such as a cluster IP of Kubernetes."""
+    dialed_directly: frozenset[str] = frozenset()
+    """The hosts of the sidecars that transparent proxies may dial one by one."""
 
     @property
     def is_healthy(self) -> bool:
@@ -137,6 +142,17 @@ async def mesh(query: ProxyQuery) -> kinds.MeshConfigEntry:
         await asyncio.sleep(0 if query.value is None else UNKNOWN_KIND_S)
         entry = query.value
     return entry if isinstance(entry, kinds.MeshConfigEntry) else kinds.MeshConfigEntry()
+
+
+async def destinations(query: ProxyQuery) -> dict[str, DestinationConfig]:
+    """Returns the `Destination` of each service that has one, by the exact name, which ACLs protect."""
+    request = mesh_requests.ConfigEntryQuery(kind=kinds.SERVICE_DEFAULTS)
+    response = await query.next(methods.CONFIG_ENTRY_LIST, request)
+    return {
+        entry.name: entry.destination
+        for entry in response.entries
+        if isinstance(entry, kinds.ServiceConfigEntry) and entry.destination
+    }
 
 
 async def resolvers(query: ProxyQuery) -> dict[str, kinds.ServiceResolverConfigEntry]:
@@ -254,7 +270,14 @@ def _instances(
         for node in nodes
         if is_terminating(node)
     )
-    return Instances(service, datacenter, endpoints, terminating)
+    tagged = (node.service.tagged_addresses or {} for node in nodes if not is_terminating(node))
+    virtual = frozenset(tags["virtual"].address for tags in tagged if "virtual" in tags)
+    direct = frozenset(
+        node.best_address(wan=wan)[0]
+        for node in nodes
+        if (settings := node.service.proxy.transparent_proxy) and settings.dialed_directly
+    )
+    return Instances(service, datacenter, endpoints, terminating, virtual, direct)
 
 
 async def mesh_gateways(query: ProxyQuery, datacenter: str) -> tuple[ClusterEndpoint, ...]:

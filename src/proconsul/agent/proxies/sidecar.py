@@ -6,8 +6,9 @@ from proconsul.agent.proxies import fetch
 from proconsul.agent.proxies.environment import ProxyEnvironment
 from proconsul.agent.proxies.inputs import ProxyInputs
 from proconsul.agent.proxies.overrides import PREPARED_QUERY
+from proconsul.agent.proxies.transparent import collect_transparent
 from proconsul.agent.proxies.upstreams import Upstreams
-from proconsul.domain.catalog import NodeService, Upstream
+from proconsul.domain.catalog import TRANSPARENT, NodeService, Upstream
 from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.registrations import ANY_ADDRESS
@@ -38,6 +39,9 @@ def sidecar_snapshot(
         if upstream.value is not None:
             upstreams.append((bind, upstream.value))
         yield
+    outbound = interception = None
+    if proxy.mode == TRANSPARENT:
+        outbound, interception = yield from collect_transparent(sidecar, collector, inputs)
     if leaf is None or access is None or protocol is None:
         return None
     host = settings.text("bind_address") or (
@@ -54,6 +58,8 @@ def sidecar_snapshot(
         access=access,
         config=proxy.config,
         upstreams=tuple(upstreams),
+        outbound=outbound,
+        interception=interception,
         exposed=(*(proxy.expose.paths or ()), *agent.exposed_checks(sidecar)),
         agent_address=agent.address,
         application_socket=proxy.local_service_socket_path or "",

@@ -8,10 +8,12 @@ from proconsul.agent.proxies import fetch
 from proconsul.agent.proxies.environment import ProxyEnvironment
 from proconsul.agent.proxies.inputs import ProxyInputs
 from proconsul.domain.catalog import TERMINATING_GATEWAY, NodeService
+from proconsul.domain.config_entries.destination import destination_subset
 from proconsul.domain.config_entries.kinds import ServiceResolverConfigEntry, ServiceResolverSubset
 from proconsul.domain.discovery_chain.graph import NO_RESOLVER
 from proconsul.domain.gateways import GatewayService
 from proconsul.envoy.clusters import CONNECT_TIMEOUT_S
+from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.registrations import binds_of, is_dns_logical
 from proconsul.envoy.settings import Settings
 from proconsul.envoy.terminating_gateway import ExternalService, TerminatingGatewaySnapshot
@@ -65,6 +67,9 @@ def _service(
             False,
         )
         subsets[label] = found.endpoints if found else ()
+    if destination := (inputs.get(fetch.destinations) or {}).get(name):
+        for address in destination.addresses or ():
+            subsets[destination_subset(address)] = (ClusterEndpoint(address, destination.port),)
     if leaf is None or protocol is None or access is None:
         return None
     timeout_s = resolver.connect_timeout_ns / 1e9 or timeout_s

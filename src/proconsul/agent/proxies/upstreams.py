@@ -10,6 +10,8 @@ from proconsul.agent.proxies import fetch
 from proconsul.agent.proxies.inputs import ProxyInputs
 from proconsul.agent.proxies.overrides import PREPARED_QUERY, overrides_of
 from proconsul.domain import catalog
+from proconsul.domain.config_entries.destination import destination_subset
+from proconsul.domain.config_entries.kinds import ServiceResolverSubset
 from proconsul.domain.discovery_chain import types as chains
 from proconsul.domain.discovery_chain.compile import CONNECT_TIMEOUT_NS, customization_hash
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
@@ -72,6 +74,33 @@ class Upstreams:
             chain = replace(chain, targets={**(chain.targets or {}), **renamed})
         return ResolvedUpstream(chain, targets, wanted.config)
 
+    def local_instances(self, service: str) -> fetch.Instances:
+        """Returns the proxies in this datacenter that accept calls for a service."""
+        here = self._datacenter
+        found = self._inputs.get(fetch.instances, service, here, ServiceResolverSubset(), True)
+        return found or fetch.Instances(service, here)
+
+    def local_target(self, service: str, subset: str = "") -> UpstreamTarget:
+        """Returns the names of a service in this datacenter, without endpoints."""
+        sni = service_sni(service, self._datacenter, self._trust_domain, subset=subset)
+        target = chains.DiscoveryTarget(service=service, datacenter=self._datacenter, sni=sni)
+        return self._target(target, None)
+
+    def of_destination(self, wanted: catalog.Upstream, address: str) -> ResolvedUpstream:
+        """One address of a `Destination` becomes a chain that leads to its terminating gateways."""
+        name, here, subset = wanted.destination_name, self._datacenter, destination_subset(address)
+        cluster = service_sni(name, here, self._naming_domain, subset=subset)
+        if self._owners.setdefault(cluster, name) != name:
+            cluster = f"{cluster}~{name}"
+        target = chains.DiscoveryTarget(service=name, datacenter=here, name=cluster)
+        gateways = replace(
+            self.local_target(name, subset),
+            endpoints=tuple(sorted(self.local_instances(name).terminating)),
+            is_routed_by_sni=True,
+        )
+        chain = _chain_to(target, overrides_of(wanted, here, ""))
+        return ResolvedUpstream(chain, {name: gateways}, wanted.config)
+
     def _of_query(
         self, wanted: catalog.Upstream, overrides: DiscoveryChainRequest
     ) -> ResolvedUpstream:
@@ -79,21 +108,11 @@ class Upstreams:
         name, datacenter = wanted.destination_name, overrides.evaluate_in_datacenter
         cluster = f"{name}.{DEFAULT_NAMESPACE}.{datacenter}.query.{self._naming_domain}"
         timeout_ns = overrides.override_connect_timeout_ns or CONNECT_TIMEOUT_NS
-        resolver = chains.DiscoveryResolver(
-            default=True, connect_timeout_ns=timeout_ns, target=name
-        )
         target = chains.DiscoveryTarget(service=name, datacenter=datacenter, name=cluster)
         mode, digest = overrides.override_mesh_gateway.mode, ""
         if self._query_overrides.setdefault(cluster, overrides) != overrides:
             digest = customization_hash(mode, overrides.override_protocol, timeout_ns)
-        chain = chains.CompiledDiscoveryChain(
-            customization_hash=digest,
-            service_name=name,
-            protocol=overrides.override_protocol or "tcp",
-            start_node=name,
-            nodes={name: chains.DiscoveryGraphNode(chains.RESOLVER, name, resolver=resolver)},
-            targets={name: target},
-        )
+        chain = replace(_chain_to(target, overrides), customization_hash=digest)
         if (found := self._inputs.get(fetch.prepared_query, name, datacenter)) is not None:
             target = chains.DiscoveryTarget(
                 service=found.service,
@@ -164,6 +183,22 @@ class Upstreams:
             if remote is not None:
                 return remote.gateways
         return self._inputs.get(fetch.mesh_gateways, datacenter)
+
+
+def _chain_to(
+    target: chains.DiscoveryTarget, overrides: DiscoveryChainRequest
+) -> chains.CompiledDiscoveryChain:
+    """Returns a chain with a single target, whose ID is the name of its service."""
+    name, timeout_ns = target.service, overrides.override_connect_timeout_ns or CONNECT_TIMEOUT_NS
+    resolver = chains.DiscoveryResolver(default=True, connect_timeout_ns=timeout_ns, target=name)
+    return chains.CompiledDiscoveryChain(
+        service_name=name,
+        datacenter=target.datacenter,
+        protocol=overrides.override_protocol or "tcp",
+        start_node=name,
+        nodes={name: chains.DiscoveryGraphNode(chains.RESOLVER, name, resolver=resolver)},
+        targets={name: target},
+    )
 
 
 @lru_cache(maxsize=1024)  # every snapshot needs it for every target

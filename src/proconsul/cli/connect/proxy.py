@@ -26,6 +26,7 @@ from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.cli.proxy_lookup import SIDECAR_KIND, proxy_flags, registration, sidecar_id
 from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag
+from proconsul.domain.catalog import TRANSPARENT
 from proconsul.telemetry import logs
 from proconsul.util.address import host_port
 
@@ -105,6 +106,10 @@ def _from_agent(flags: Parsed, client: Client) -> ProxyConfig:
     service = registration(client, retry, proxy_id)
     if service["Kind"] != SIDECAR_KIND:
         raise CommandError(f"{proxy_id} is a gateway: run it with `connect envoy`")
+    if (service.get("Proxy") or {}).get("Mode") == TRANSPARENT:
+        raise CommandError(
+            f'{proxy_id} is transparent: run it with `connect envoy`, or set its mode to "direct"'
+        )
     return from_registration(service)
 
 

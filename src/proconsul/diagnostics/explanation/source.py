@@ -12,6 +12,7 @@ from proconsul.diagnostics.explanation.report import DETAILS_MAX, Hop, shortened
 from proconsul.domain import catalog
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
 from proconsul.domain.options import ServiceSpecificRequest
+from proconsul.domain.virtual_ips import ImplicitUpstreamsRequest
 from proconsul.envoy.settings import Settings
 from proconsul.rpc import methods
 from proconsul.util.gocase import go_lower
@@ -63,7 +64,10 @@ def _of_sidecars(facts: Facts, hop: Hop, sidecars: InstanceRows) -> list[Entranc
         ]
         for upstream in upstreams:
             groups.setdefault(_of_upstream(hop, row.service.proxy, upstream), []).append(row)
-        if not upstreams:
+        is_local = call.upstream_datacenter in {"", call.datacenter}
+        if not upstreams and is_local and row.service.proxy.mode == catalog.TRANSPARENT:
+            groups.setdefault(_of_transparent(facts, hop, row.service.proxy), []).append(row)
+        elif not upstreams:
             lacking.append(row)
     found = [
         entrance._replace(hop=_running(facts, entrance.hop, rows))
@@ -89,6 +93,27 @@ def _of_upstream(
             reason = f"The upstream sets {setting}, which may send the call anywhere."
             return Entrance(hop.unknown("escape-hatch", reason, "Look at Envoy's /config_dump."))
     return Entrance(hop, overrides, upstream.destination_type == PREPARED_QUERY)
+
+
+def _of_transparent(facts: Facts, hop: Hop, proxy: catalog.ConnectProxyConfig) -> Entrance:
+    source, name = proxy.destination_service_name, facts.call.destination
+    request = ImplicitUpstreamsRequest(
+        datacenter=hop.datacenter, service_name=source, gateway_mode=proxy.mesh_gateway.mode
+    )
+    found = facts.get(methods.INTERNAL_IMPLICIT_UPSTREAMS, request)
+    if found.error:
+        return Entrance(found.unknown_hop(hop, f'service:read and intentions:read on "{source}"'))
+    allowed = {go_lower(row.settings.destination_name): row for row in found.response.upstreams}
+    if (upstream := allowed.get(go_lower(name))) is None:
+        reason = f"The sidecar is transparent, and no intention makes {name} one of its upstreams."
+        remedy = f"Allow the call: `proconsul intention create {source} {name}`."
+        return Entrance(facts.absent(hop, "no-upstream", reason, remedy))
+    if upstream.destination:
+        reason = f"The call is allowed, but {name} is a Destination, which has no health checks."
+        remedy = "Look at /clusters of the Envoy of its terminating gateway."
+        return Entrance(hop.unknown("external", reason, remedy))
+    hop = hop.works(f"The sidecar accepts redirected calls for {upstream.addresses[0]}.")
+    return Entrance(hop, overrides_of(upstream.settings, hop.datacenter, ""))
 
 
 def _of_ingress(facts: Facts, hop: Hop, gateways: InstanceRows) -> Entrance:

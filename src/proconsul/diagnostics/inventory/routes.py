@@ -5,18 +5,25 @@ A route says where calls may go. `situation` decides which of these places they 
 
 from __future__ import annotations
 
+from functools import cache, partial
 from typing import NamedTuple
 
 from proconsul.agent.proxies.overrides import PREPARED_QUERY, overrides_of
 from proconsul.diagnostics.inventory.client import Gap
 from proconsul.diagnostics.inventory.facts import DatacenterFacts, InstanceList, Inventory
 from proconsul.domain import catalog
-from proconsul.domain.config_entries.kinds import WILDCARD
+from proconsul.domain.config_entries.kinds import SERVICE_DEFAULTS, WILDCARD
+from proconsul.domain.config_entries.resolve import central_upstreams
 from proconsul.domain.discovery_chain.compile import compile_chain
 from proconsul.domain.discovery_chain.nearest import dns_failover
 from proconsul.domain.discovery_chain.types import ChainEntries, CompileRequest, DiscoveryTarget
 from proconsul.domain.gateways import services_behind
-from proconsul.domain.mesh_rules import failover_order, gateway_mode_entries, gateway_mode_of
+from proconsul.domain.mesh_rules import (
+    allowed_destinations,
+    failover_order,
+    gateway_mode_entries,
+    gateway_mode_of,
+)
 from proconsul.domain.prepared_query import PreparedQuery, ServiceQuery
 from proconsul.domain.query_template import CompiledTemplate, compile_template
 from proconsul.util.errors import ProconsulError
@@ -76,8 +83,16 @@ class Routes:
     def of_proxies(self, origin: DatacenterFacts) -> list[CallRoute]:
         """Returns the routes of all sidecars and ingress gateways. Equal upstreams share one."""
         callers: dict[Wanted, InstanceList] = {}
+        implicit = cache(partial(self._implicit_upstreams, origin))
         for row in origin.kinds.get(catalog.CONNECT_PROXY, ()):
-            for upstream in row.service.proxy.upstreams or ():
+            proxy = row.service.proxy
+            upstreams = list(proxy.upstreams or ())
+            if proxy.mode == catalog.TRANSPARENT:
+                self._inventory.check_budget()
+                named = {up.destination_name for up in upstreams if not up.datacenter}
+                allowed = implicit(source_of(row), proxy.mesh_gateway.mode)
+                upstreams += [up for up in allowed if up.destination_name not in named]
+            for upstream in upstreams:
                 overrides = overrides_of(upstream, origin.name, row.service.proxy.mesh_gateway.mode)
                 wanted = Wanted(
                     upstream.destination_name,
@@ -89,6 +104,25 @@ class Routes:
                 callers.setdefault(wanted, []).append(row)
         routes = [self.follow(origin, wanted, rows) for wanted, rows in callers.items()]
         return self._of_ingress(origin) + routes
+
+    def _implicit_upstreams(
+        self, origin: DatacenterFacts, source: str, gateway_mode: str
+    ) -> list[catalog.Upstream]:
+        """Returns the services that intentions allow a transparent proxy to call, without destinations."""
+        matching = (rows for key, rows in origin.intentions.items() if key[0] in (source, WILDCARD))
+        intentions = sorted(
+            (row for rows in matching for row in rows), key=lambda row: -row.precedence
+        )
+        services = {*origin.proxies, *origin.terminating} - {WILDCARD, go_lower(source)}
+        allowed = allowed_destinations(
+            intentions, services, default_allows=self._inventory.default_allows
+        )
+        names = (
+            name
+            for name in allowed
+            if not getattr(origin.entry(SERVICE_DEFAULTS, name), "destination", None)
+        )
+        return central_upstreams(source, gateway_mode, names, origin.entry)
 
     def _of_ingress(self, origin: DatacenterFacts) -> list[CallRoute]:
         routes = {}

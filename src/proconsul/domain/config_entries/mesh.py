@@ -79,6 +79,7 @@ class MeshConfigEntry(ConfigEntry, frozen=True, gc=False):
     kind: str = MESH
     name: Annotated[str, Tag.NO_JSON] = MESH
     transparent_proxy: TransparentProxyMeshConfig = TransparentProxyMeshConfig()
+    allow_enabling_permissive_mutual_tls: bool = False
     validate_clusters: bool = False
     tls: MeshTlsConfig | None = None
     http: MeshHttpConfig | None = None
@@ -92,8 +93,6 @@ class MeshConfigEntry(ConfigEntry, frozen=True, gc=False):
     @override
     def problems(self) -> Iterator[str]:
         yield from super().problems()
-        if self.transparent_proxy.mesh_destinations_only:
-            yield "TransparentProxy.MeshDestinationsOnly is not supported: remove it"
         tls = self.tls or MeshTlsConfig()
         for direction, options in (("incoming", tls.incoming), ("outgoing", tls.outgoing)):
             for problem in options.problems() if options else ():

@@ -24,7 +24,7 @@ from proconsul.domain.base import (
     raw_head,
     view_of,
 )
-from proconsul.domain.catalog import ExposeConfig, MeshGatewayConfig
+from proconsul.domain.catalog import ExposeConfig, MeshGatewayConfig, TransparentProxyConfig
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.entry import ConfigEntryError
 from proconsul.domain.config_entries.forms import make
@@ -270,6 +270,9 @@ class _ServiceConfigBody(QueryMeta, frozen=True):
     mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
     expose: ExposeConfig = ExposeConfig()
     access_logs: AccessLogs | UnsetType = UNSET
+    mode: str | UnsetType = UNSET
+    transparent_proxy: TransparentProxyConfig | UnsetType = UNSET
+    mutual_tls_mode: str | UnsetType = UNSET
 
 
 class ServiceConfigResponse(_Response, frozen=True, gc=False):
@@ -281,6 +284,9 @@ class ServiceConfigResponse(_Response, frozen=True, gc=False):
     mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
     expose: ExposeConfig = ExposeConfig()
     access_logs: AccessLogs | UnsetType = UNSET
+    mode: str | UnsetType = UNSET
+    transparent_proxy: TransparentProxyConfig | UnsetType = UNSET
+    mutual_tls_mode: str | UnsetType = UNSET
 
     @override
     def to_wire(self) -> bytes:

@@ -15,7 +15,7 @@ from proconsul.domain.catalog import ExposeConfig, MeshGatewayConfig, Transparen
 from proconsul.domain.config_entries.entry import ConfigEntry, ConfigEntryError, unset_if_empty
 from proconsul.domain.fields import Tag, ToJson
 from proconsul.domain.json_view import object_view
-from proconsul.domain.validate import free_form_problem
+from proconsul.domain.validate import free_form_problem, mode_problems
 from proconsul.util.goquote import go_quote as quote
 
 PROXY_DEFAULTS = "proxy-defaults"
@@ -29,11 +29,13 @@ class ProxyConfigEntry(ConfigEntry, frozen=True, gc=False):
     IN_CONSUL_1_8 = True
 
     config: Annotated[dict[str, Any] | None, Tag.KEEP_EMPTY] = None
+    mode: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = UNSET
     transparent_proxy: Annotated[
         TransparentProxyConfig | UnsetType,
         Tag.AFTER_CONSUL_1_8 | Tag.KEEP_EMPTY,
         ToJson(object_view),
     ] = UNSET
+    mutual_tls_mode: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = UNSET
     mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
     expose: ExposeConfig = ExposeConfig()
     access_logs: Annotated[
@@ -49,6 +51,7 @@ class ProxyConfigEntry(ConfigEntry, frozen=True, gc=False):
     @override
     def problems(self) -> Iterator[str]:
         yield from super().problems()
+        yield from mode_problems(self.mode, self.transparent_proxy or None, self.mutual_tls_mode)
         # The configuration may be missing, but must not contain null values
         if self.config and (odd := free_form_problem(self.config, "Config", nulls=False)):
             yield odd

@@ -6,15 +6,22 @@ the server itself, then computes the `merged` registration.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, TypeAlias
 
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from proconsul.domain.access_logs import AccessLogs
 from proconsul.domain.bounds import REPEATED_BYTES_MAX, size_of, too_long
-from proconsul.domain.catalog import CONNECT_PROXY, NodeService, Upstream
+from proconsul.domain.catalog import (
+    CONNECT_PROXY,
+    ConnectProxyConfig,
+    MeshGatewayConfig,
+    NodeService,
+    TransparentProxyConfig,
+    Upstream,
+)
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.messages import ServiceConfigResponse, UpstreamConfig
 from proconsul.domain.config_entries.proxy_defaults import default_protocol
@@ -83,7 +90,20 @@ def _overlaid(proxy: c.ProxyConfigEntry, service: c.ServiceConfigEntry) -> dict[
         ),
         "mesh_gateway": service.mesh_gateway if service.mesh_gateway.mode else proxy.mesh_gateway,
         "access_logs": proxy.access_logs,
+        "mode": service.mode or proxy.mode,
+        "transparent_proxy": _transparent(service.transparent_proxy, proxy.transparent_proxy),
+        "mutual_tls_mode": service.mutual_tls_mode or proxy.mutual_tls_mode,
     }
+
+
+def _transparent(
+    *layers: TransparentProxyConfig | UnsetType | None,
+) -> TransparentProxyConfig | UnsetType:
+    """The first layer that sets a field decides it."""
+    given = [layer for layer in layers if layer]
+    port = next(filter(None, (layer.outbound_listener_port for layer in given)), 0)
+    is_direct = any(layer.dialed_directly for layer in given)
+    return TransparentProxyConfig(port, is_direct) if port or is_direct else UNSET
 
 
 def _upstream_configs(
@@ -135,7 +155,30 @@ def merged(service: NodeService, defaults: ServiceConfigResponse | None) -> Node
         access_logs=UNSET if logs == AccessLogs() else logs,
         upstreams=upstreams,
     )
+    if not service.is_gateway:
+        settings = _transparent(proxy.transparent_proxy, defaults.transparent_proxy)
+        proxy = replace(
+            proxy, mode=proxy.mode or defaults.mode or UNSET, transparent_proxy=settings
+        )
     return replace(service, proxy=proxy)
+
+
+def central_upstreams(
+    source: str, gateway_mode: str, names: Iterable[str], find: Find
+) -> list[Upstream]:
+    """Returns the upstreams that a sidecar of `source` would have if its registration only named them.
+
+    `gateway_mode` is that of the merged registration. It counts as the sidecar's own if entries set another.
+    """
+    central = resolve(ServiceConfigRequest(name=source), find)["mesh_gateway"].mode
+    proxy = ConnectProxyConfig(
+        destination_service_name=source,
+        upstreams=[Upstream(destination_name=name) for name in names],
+        mesh_gateway=MeshGatewayConfig("" if gateway_mode == central else gateway_mode),
+    )
+    sidecar = NodeService(proxy=proxy)
+    defaults = ServiceConfigResponse(**resolve(request_for(sidecar), find))
+    return merged(sidecar, defaults).proxy.upstreams or []
 
 
 def _upstream(up: Upstream, mode: str, config: dict[str, Any] | None) -> Upstream:

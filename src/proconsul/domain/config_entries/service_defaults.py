@@ -11,11 +11,13 @@ from typing_extensions import override
 
 from proconsul.domain.base import Int64
 from proconsul.domain.catalog import ExposeConfig, MeshGatewayConfig, TransparentProxyConfig
+from proconsul.domain.config_entries.destination import DestinationConfig
 from proconsul.domain.config_entries.entry import ConfigEntry, unset_if_empty
 from proconsul.domain.config_entries.proxy_defaults import ProxyConfigEntry, default_protocol
 from proconsul.domain.config_entries.upstream_config import UpstreamConfiguration, balance_problems
 from proconsul.domain.fields import Tag, ToJson
 from proconsul.domain.json_view import object_view
+from proconsul.domain.validate import mode_problems
 from proconsul.util.gocase import go_lower
 
 SERVICE_DEFAULTS = "service-defaults"
@@ -36,17 +38,20 @@ class ServiceConfigEntry(ConfigEntry, frozen=True, gc=False):
     IN_CONSUL_1_8 = True
 
     protocol: Annotated[str, Tag.KEEP_EMPTY] = ""
+    mode: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = UNSET
     transparent_proxy: Annotated[
         TransparentProxyConfig | UnsetType,
         Tag.AFTER_CONSUL_1_8 | Tag.KEEP_EMPTY,
         ToJson(object_view),
     ] = UNSET
+    mutual_tls_mode: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = UNSET
     mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
     expose: ExposeConfig = ExposeConfig()
     external_sni: str = ""
     upstream_config: Annotated[UpstreamConfiguration | UnsetType | None, Tag.AFTER_CONSUL_1_8] = (
         UNSET
     )
+    destination: Annotated[DestinationConfig | UnsetType | None, Tag.AFTER_CONSUL_1_8] = UNSET
     max_inbound_connections: _LaterNumber = UNSET
     local_connect_timeout_ms: _LaterNumber = UNSET
     local_request_timeout_ms: _LaterNumber = UNSET
@@ -68,18 +73,25 @@ class ServiceConfigEntry(ConfigEntry, frozen=True, gc=False):
     @override
     def problems(self) -> Iterator[str]:
         yield from super().problems()
+        yield from mode_problems(self.mode, self.transparent_proxy or None, self.mutual_tls_mode)
         yield from balance_problems(
             "balance_inbound_connections", self.balance_inbound_connections or ""
         )
         for name, value in self.proxy_config().items():
             if isinstance(value, int) and value < 0:
                 yield f"{name} cannot be negative"
+        if self.destination:
+            yield from self.destination.problems()
+            if "*" in self.name:
+                yield "a Destination must have the name of a service, and not a wildcard"
         if self.upstream_config:
             yield from self.upstream_config.problems()
 
     @override
     def linked_names(self) -> Iterator[tuple[str, str]]:
-        return (("Path", path.path) for path in self.expose.paths or ())
+        yield from (("Path", path.path) for path in self.expose.paths or ())
+        if self.destination:
+            yield from (("Address", address) for address in self.destination.addresses or ())
 
     @override
     def repeated_names(self) -> Iterator[tuple[str, str]]:

@@ -143,6 +143,16 @@ class Lookups:
         )
         return out
 
+    async def virtual_ip(self, service: str) -> str:
+        """Returns the virtual IP of a service, or "". Raises like `node`."""
+        request = o.ServiceSpecificRequest(
+            datacenter=self._settings.datacenter,
+            service_name=service,
+            token=self._token,
+            allow_stale=self._settings.allow_stale,
+        )
+        return await self._call(methods.CATALOG_VIRTUAL_IP, request)
+
     async def nodes(self, datacenter: str = "") -> c.IndexedNodes:
         """Returns all nodes of a datacenter, by default this one. Raises like `node`."""
         return await self._call(methods.CATALOG_LIST_NODES, self._all_of(datacenter))

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from proconsul.wire import dns
 
-_KINDS = frozenset({"service", "connect", "ingress", "node", "query", "addr"})
+_KINDS = frozenset({"service", "connect", "ingress", "node", "query", "addr", "virtual"})
 _QUALIFIERS = frozenset({"dc", "ns", "ap", "port"})
 """Labels that say what the label before them is, as in `web.service.grpc.port.dc2.dc`."""
 
@@ -42,13 +42,19 @@ class QueryLookup(Struct, frozen=True):
     datacenter: str
 
 
+class VirtualLookup(Struct, frozen=True):
+    """`name.virtual`."""
+
+    service: str
+
+
 class AddressLookup(Struct, frozen=True):
     """`c0a80001.addr[.dc]`: the name contains the address. It is empty if its length is wrong."""
 
     address: bytes
 
 
-Lookup = ServiceQuestion | NodeLookup | QueryLookup | AddressLookup
+Lookup = ServiceQuestion | NodeLookup | QueryLookup | AddressLookup | VirtualLookup
 
 
 def lookup_of(labels: dns.Name, qtype: int, datacenter: str) -> Lookup | None:
@@ -101,6 +107,9 @@ def _of_kind(kind: str, parts: list[str], suffixes: list[str], datacenter: str) 
     qualifiers = _qualifiers(suffixes)
     if not parts or qualifiers is None or ("port" in qualifiers and kind != "service"):
         return None
+    if kind == "virtual":  # the address does not select a datacenter, so no other may be named
+        is_local = qualifiers.get("dc") in (None, datacenter.lower())
+        return VirtualLookup(".".join(parts)) if is_local else None
     datacenter, anywhere = qualifiers.get("dc", datacenter), "dc" not in qualifiers
     match kind:
         case "service":

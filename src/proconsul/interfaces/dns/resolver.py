@@ -30,6 +30,7 @@ from proconsul.interfaces.dns.questions import (
     NodeLookup,
     QueryLookup,
     ServiceQuestion,
+    VirtualLookup,
     lookup_of,
 )
 from proconsul.interfaces.dns.recursion import Recursion
@@ -135,6 +136,8 @@ class ZoneResolver:
             case QueryLookup() as lookup:
                 reply.is_repeatable = False  # the result may depend on the client's address
                 await self._query(request, lookup, reply)
+            case VirtualLookup(service):
+                await self._virtual(request, service, reply)
             case AddressLookup(address):
                 if address:
                     rtype = dns.A if len(address) == 4 else dns.AAAA
@@ -187,6 +190,20 @@ class ZoneResolver:
         ttl = self.settings.ttl_of(lookup.service)
         shape = Shape(self.settings, lookup.datacenter, request.question.qtype, ttl, lookup.port)
         await self._show(request, shape, rows, (lookup, request.question.qtype), reply)
+
+    async def _virtual(self, request: DnsRequest, service: str, reply: DnsReply) -> None:
+        try:
+            address = await request.lookups.virtual_ip(service)
+        except (ProconsulError, TimeoutError) as error:
+            self._fail(reply, error)
+            return
+        if not address:
+            self._nothing(reply, dns.NXDOMAIN)
+        elif request.question.qtype in (dns.A, dns.ANY):
+            packed = ipaddress.IPv4Address(address).packed
+            reply.answer.append(Record(None, dns.A, self.settings.node_ttl, (packed,)))
+        else:
+            reply.authority.append(self._soa())
 
     async def _query(self, request: DnsRequest, lookup: QueryLookup, reply: DnsReply) -> None:
         subnet = request.edns.subnet if request.edns is not None else None

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import logging
 import time
 from functools import partial
 from operator import attrgetter
@@ -47,7 +46,6 @@ from proconsul.runtime.scheduler import run_steps
 from proconsul.util.goduration import format_duration_ns
 from proconsul.util.steps import map_rows
 
-log = logging.getLogger("proconsul.http")
 T = TypeVar("T", bound=GoStruct)
 
 HASH_WAIT_S_MAX = 10 * 60.0
@@ -115,15 +113,9 @@ async def service(api: HttpApi, req: ApiRequest) -> Response:
 async def register_service(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/agent/service/register"""
     try:
-        definition, idle = await api.decode(_definition, req.request.body)
+        definition = await api.decode(_definition, req.request.body)
     except GoDecodeError as error:
         raise bad_request(f"Request decode failed: {error}") from None
-    if idle:
-        log.warning(
-            "fields of a registration have no effect: service=%s: %s",
-            definition.service.id,
-            ", ".join(idle),
-        )
     replace = req.has("replace-existing-checks") and req.first("replace-existing-checks") in {
         "",
         "true",
@@ -134,15 +126,15 @@ async def register_service(api: HttpApi, req: ApiRequest) -> Response:
     return Response()
 
 
-def _definition(body: bytes) -> tuple[ServiceDefinition, list[str]]:
-    """Returns the valid definition, and the names of fields without effect. Raises `HttpError`, too."""
-    value, idle = parse_json(body), list[str]()
+def _definition(body: bytes) -> ServiceDefinition:
+    """Returns the valid definition. Raises `HttpError`, too."""
+    value = parse_json(body)
     if isinstance(value, dict):
-        value, idle, _ = without_later_fields(value)
+        value = without_later_fields(value).service
     definition = decode_service_definition(value)
     if problem := service_problem(definition):
         raise bad_request(problem)
-    return definition, idle
+    return definition
 
 
 async def deregister_service(api: HttpApi, req: ApiRequest) -> Response:

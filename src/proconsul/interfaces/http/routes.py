@@ -27,6 +27,7 @@ from proconsul.interfaces.http import (
     ui,
     ui_mesh,
     unsupported,
+    virtual_ips,
 )
 from proconsul.interfaces.http.acl import endpoints as acl
 from proconsul.interfaces.http.acl import legacy as acl_legacy
@@ -144,6 +145,7 @@ def routes() -> dict[str, Route]:
         ("/v1/connect/intentions/exact", ROWS, ROW, intentions.exact),
         ("/v1/connect/intentions/match", ROWS, GET, intentions.match),
         ("/v1/connect/intentions/check", ROWS, GET, intentions.check),
+        ("/v1/internal/service-virtual-ip", WRITE, PUT, virtual_ips.assign),
         ("/v1/connect/ca/roots", POINT, GET, coordinate.ca_roots),
         ("/v1/agent/connect/ca/roots", POINT, GET, coordinate.agent_ca_roots),
         ("/v1/agent/connect/ca/leaf/", SIGNING, GET, connect.leaf),

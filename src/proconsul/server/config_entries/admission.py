@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from proconsul.domain.bounds import REPEATED_BYTES_MAX, size_of, too_long
+from proconsul.domain.catalog import PERMISSIVE
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.discovery_chain.graph import (
     COST_MAX,
@@ -58,6 +59,20 @@ def check_derived_rows(store: Store, entry: c.ConfigEntry) -> None:
         meta = size_of(entry.meta)
         copies = (meta.chars + VALUE_BYTES * meta.values) * len(entry.sources or ())
         refuse(too_long("Meta in all Sources", copies, REPEATED_BYTES_MAX))
+
+
+def check_permissive(store: Store, entry: c.ConfigEntry) -> None:
+    """Raises `RequestError` if the entry turns permissive mode on, and the entry `mesh` does not allow it."""
+    stored = store.config_entries.find(entry.KIND, entry.name)
+    old, new = (getattr(version, "mutual_tls_mode", "") for version in (stored, entry))
+    if new != PERMISSIVE or old == PERMISSIVE:
+        return
+    mesh = store.config_entries.of_type(c.MeshConfigEntry, c.MESH).value
+    if mesh is None or not mesh.allow_enabling_permissive_mutual_tls:
+        raise RequestError(
+            "cannot set MutualTLSMode=permissive because AllowEnablingPermissiveMutualTLS=false "
+            "in the mesh config entry"
+        )
 
 
 def check_chain_sizes(store: Store, entry: c.ConfigEntry, *, deleted: bool = False) -> Steps[None]:

@@ -7,8 +7,10 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from proconsul.domain.config_entries.kinds import SERVICE_INTENTIONS, UPSERT_CAS, ConfigEntry
+from proconsul.domain.config_entries.kinds import MESH, SERVICE_INTENTIONS, UPSERT_CAS, ConfigEntry
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.later_use import later_fields_in
+from proconsul.server.config_entries.admission import check_permissive
 from proconsul.server.config_entries.intentions import check_fit, commit_entry, refuse_beside_consul
 from proconsul.server.reads import RequestError
 
@@ -22,12 +24,23 @@ async def bootstrap_config_entries(context: ServerContext) -> None:
     """Writes the entries that do not exist yet, in the primary only. Raises `ProconsulError`."""
     if not context.config.identity.is_primary:
         return
-    # Intentions come last, because their permissions need the protocols.
+    # `mesh` comes first, as it may allow permissive mode. Intentions come last, as they need the protocols.
     entries = context.config.config_entries
-    for entry in sorted(entries, key=lambda entry: entry.kind == SERVICE_INTENTIONS):
+    for entry in sorted(
+        entries, key=lambda entry: (entry.kind != MESH, entry.kind == SERVICE_INTENTIONS)
+    ):
         if context.store.config_entries.get(entry.kind, entry.name).value is not None:
             continue
         if not entry.IN_CONSUL_1_8 and not _can_have(context, entry):
+            continue
+        try:
+            check_permissive(context.store, entry)
+            if (path := next(later_fields_in(entry), "")) and context.has_consul_servers():
+                raise RequestError(
+                    f"a server of Consul 1.8 cannot store {path}: replace that server"
+                )
+        except RequestError as error:
+            log.error("config_entries.bootstrap: %s/%s: %s", entry.kind, entry.name, error)
             continue
         request = ConfigEntryRequest(UPSERT_CAS, context.datacenter, replace(entry, modify_index=0))
         if await commit_entry(context, request) is True:

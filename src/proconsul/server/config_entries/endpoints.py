@@ -31,6 +31,7 @@ from proconsul.server.config_entries.admission import (
     OF_SERVICES,
     check_chain_sizes,
     check_derived_rows,
+    check_permissive,
     require_for_entries,
 )
 from proconsul.server.config_entries.bootstrap import bootstrap_config_entries
@@ -75,6 +76,7 @@ class ConfigEntries:
             if entry.kind == c.SERVICE_INTENTIONS:
                 await context.settled(MessageType.SERVICE_INTENTIONS, request)
             self._require_write(entry, call)  # the stored entry may have changed meanwhile
+            check_permissive(context.store, entry)
             result = await commit_entry(context, self.refuse_unreadable(request))
         return result if isinstance(result, bool) else False
 

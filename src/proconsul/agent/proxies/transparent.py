@@ -1,0 +1,130 @@
+"""Collects what a sidecar in transparent mode needs: the upstreams that follow from intentions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from ipaddress import ip_address
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from proconsul.agent.proxies.inputs import ProxyInputs
+from proconsul.agent.proxies.queries import ProxyQuery
+from proconsul.agent.proxies.upstreams import Upstreams
+from proconsul.domain.catalog import (
+    OUTBOUND_PORT,
+    PERMISSIVE,
+    NodeService,
+    TransparentProxyConfig,
+)
+from proconsul.domain.virtual_ips import (
+    RESERVED_NETWORKS,
+    ImplicitUpstream,
+    ImplicitUpstreamsRequest,
+)
+from proconsul.envoy.listeners import Bind
+from proconsul.envoy.sidecar import UPSTREAM_HATCHES
+from proconsul.envoy.transparent import OUTBOUND_LISTENER, Dialed, Interception, Outbound
+from proconsul.envoy.upstreams import ResolvedUpstream, UpstreamTarget
+from proconsul.rpc import methods
+from proconsul.util.address import is_ip
+from proconsul.util.steps import Steps
+
+
+class _Allowed(NamedTuple):
+    """The defaults let no connection pass."""
+
+    upstreams: tuple[ImplicitUpstream, ...] = ()
+    mesh_destinations_only: bool = True
+    mutual_tls_mode: str = ""
+
+
+class _Claim(NamedTuple):
+    """An address that is to lead to a service."""
+
+    dialed: Dialed
+    service: str
+    target: ResolvedUpstream | UpstreamTarget
+    is_assigned: bool = False
+    """True for a virtual IP from the servers. Other addresses are the service's own choice."""
+
+
+async def allowed_upstreams(query: ProxyQuery, service: str, gateway_mode: str) -> _Allowed:
+    """Waits for a change of intentions, addresses or config entries."""
+    request = ImplicitUpstreamsRequest(service_name=service, gateway_mode=gateway_mode)
+    is_first = query.value is None  # a follower that is cut off would keep permissive mode on
+    found = await query.next(methods.INTERNAL_IMPLICIT_UPSTREAMS, request, allow_stale=is_first)
+    return _Allowed(found.upstreams, found.mesh_destinations_only, found.mutual_tls_mode)
+
+
+def collect_transparent(
+    sidecar: NodeService, collector: Upstreams, inputs: ProxyInputs
+) -> Steps[tuple[Outbound, Interception]]:
+    """Returns how the sidecar treats redirected connections in both directions."""
+    proxy, claims = sidecar.proxy, list[_Claim]()
+    service, mode = proxy.destination_service_name, proxy.mesh_gateway.mode
+    allowed = inputs.get_section(OUTBOUND_LISTENER, allowed_upstreams, service, mode) or _Allowed()
+    for implicit in allowed.upstreams:
+        with inputs.section(f"the upstream {implicit.settings.destination_name}") as section:
+            section.value = list(_claims(implicit, collector, inputs))
+        claims += section.value or ()
+        yield
+    targets = {claim.dialed: claim.target for claim in _granted(claims, inputs)}
+    settings = proxy.transparent_proxy or TransparentProxyConfig()
+    outbound = Outbound(
+        Bind(OUTBOUND_LISTENER, "127.0.0.1", settings.outbound_listener_port or OUTBOUND_PORT),
+        {key: to for key, to in targets.items() if isinstance(to, ResolvedUpstream)},
+        {key: to for key, to in targets.items() if isinstance(to, UpstreamTarget)},
+        allowed.mesh_destinations_only,
+    )
+    is_permissive = allowed.mutual_tls_mode == PERMISSIVE
+    return outbound, Interception(proxy.local_service_port, is_permissive, settings.dialed_directly)
+
+
+def _claims(
+    implicit: ImplicitUpstream, collector: Upstreams, inputs: ProxyInputs
+) -> Iterator[_Claim]:
+    name, destination = implicit.settings.destination_name, implicit.destination
+    config = dict(implicit.settings.config or {})
+    for setting in (*UPSTREAM_HATCHES, "balance_outbound_connections"):
+        if config.pop(setting, None):
+            inputs.leave_out(f"{setting} of {name}", "it needs an upstream with a local_bind_port")
+    wanted = replace(implicit.settings, config=config)
+    if destination is not None:
+        for address in destination.addresses or ():
+            gateways = collector.of_destination(wanted, address)
+            yield _Claim(_dialed(address, destination.port), name, gateways)
+        return
+    upstream, local = collector.collect(wanted), collector.local_instances(name)
+    if upstream is not None:
+        for address in implicit.addresses:
+            yield _Claim(Dialed(address), name, upstream, is_assigned=True)
+        for address in filter(is_ip, local.virtual):
+            yield _Claim(_dialed(address), name, upstream)
+    for address in filter(is_ip, local.dialed_directly):
+        yield _Claim(_dialed(address), name, collector.local_target(name))
+
+
+def _dialed(host: str, port: int = 0) -> Dialed:
+    """Returns the canonical form, because Envoy rejects a listener that has an address twice."""
+    if is_ip(host):
+        return Dialed(str(ip_address(ip_address(host).packed)), port)
+    return Dialed(host.lower().removesuffix("."), port)
+
+
+def _granted(claims: Iterable[_Claim], inputs: ProxyInputs) -> Iterator[_Claim]:
+    """Yields at most one claim for an address, so that no service can take over the calls for another."""
+    by_address: dict[Dialed, list[_Claim]] = {}
+    for claim in claims:
+        by_address.setdefault(claim.dialed, []).append(claim)
+    for dialed, rivals in sorted(by_address.items()):
+        host, services = dialed.host, sorted({claim.service for claim in rivals})
+        name = f"the address {host} of {' and '.join(services)}"
+        if assigned := [claim for claim in rivals if claim.is_assigned]:
+            yield assigned[0]
+        elif is_ip(host) and any(ip_address(host) in network for network in RESERVED_NETWORKS):
+            inputs.leave_out(name, "it is reserved, so choose another one")
+        elif len(services) > 1:
+            inputs.leave_out(name, "it is ambiguous, so give each service its own")
+        else:
+            yield rivals[0]

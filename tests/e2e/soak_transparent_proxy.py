@@ -1,0 +1,116 @@
+"""Each setting of transparent proxies, as curl notices it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from mesh_cases import becomes
+from transparent_deployment import REFUSED, Deployment, spec
+
+from proconsul.testing.datacenters import netns
+from proconsul.testing.datacenters.api import ApiError
+from proconsul.testing.worlds import DatacenterSpec, Worlds
+
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(600)]
+
+
+def test_each_setting_changes_the_traffic(worlds: Worlds, tmp_path: Path) -> None:
+    with worlds(spec(DatacenterSpec("dc1", clients=2))) as world:
+        defaults = {"Mode": "transparent", "TransparentProxy": {"OutboundListenerPort": 15002}}
+        entry = {"Kind": "proxy-defaults", "Name": "global", **defaults}
+        world.api(world.host("dc1-s1")).put("/v1/config", entry)
+        deployment = Deployment(world)
+        _inbound(deployment)
+        _routes_and_manual_addresses(deployment)
+        _destinations(deployment, tmp_path)
+        _exclusions(deployment)
+
+
+def _inbound(deployment: Deployment) -> None:
+    mesh, world, gets = deployment.mesh, deployment.world, deployment.gets
+    host, stranger = world.host("dc1-c2"), world.host("dc1-s1")
+    port = deployment.outsider(host, "open")
+    mesh.service(host, "api", proxy={"LocalServicePort": port})
+    mesh.intention("web", "api", "allow")
+    url, direct = f"http://{host.lan}:{port}", {"DialedDirectly": True}
+    gets("open", url, host=stranger)
+    deployment.redirect(host, "api")
+    gets("open", "http://api.virtual.consul")
+    assert "15002" in deployment.curl("http://" + _admin(deployment) + "/listeners")
+    assert deployment.curl(url, host=stranger) == deployment.curl(url) == REFUSED
+    with pytest.raises(ApiError, match="AllowEnablingPermissiveMutualTLS"):
+        mesh.configure("service-defaults", "api", MutualTLSMode="permissive")
+    mesh.configure("mesh", "mesh", AllowEnablingPermissiveMutualTLS=True)
+    mesh.configure("service-defaults", "api", MutualTLSMode="permissive")
+    gets("open", url, host=stranger)
+    gets("open", "http://api.virtual.consul")
+    mesh.configure("service-defaults", "api", TransparentProxy=direct)
+    gets(REFUSED, url, host=stranger)
+    gets("open", url)
+    mesh.configure("service-defaults", "api", TransparentProxy=direct, MutualTLSMode="permissive")
+    gets("open", url, host=stranger)
+    gets("open", url)
+
+
+def _admin(deployment: Deployment) -> str:
+    argv = deployment.web.envoy.argv
+    return argv[argv.index("-admin-bind") + 1]
+
+
+def _routes_and_manual_addresses(deployment: Deployment) -> None:
+    mesh = deployment.mesh
+    for name in ("api", "front"):
+        mesh.configure("service-defaults", name, Protocol="http")
+    route = {"Match": {"HTTP": {"PathPrefix": "/api"}}, "Destination": {"Service": "api"}}
+    mesh.configure("service-router", "front", Routes=[route])
+    mesh.intention("web", "front", "allow")
+    deployment.gets("open", "http://front.virtual.consul/api")
+    assert deployment.curl("http://front.virtual.consul/") == REFUSED
+    manual = {"Service": "api", "ManualVIPs": ["10.96.0.7"]}
+    mesh.primary.put("/v1/internal/service-virtual-ip", manual)
+    deployment.gets("open", "http://10.96.0.7")
+
+
+def _destinations(deployment: Deployment, directory: Path) -> None:
+    mesh, gets, host = deployment.mesh, deployment.gets, deployment.world.host("dc1-g1")
+    port, tls_port, pem = deployment.outsider(host, "outside"), mesh.port(), directory / "tls.pem"
+    netns.run(f"openssl req -x509 -nodes -subj /CN=x -keyout {pem}.key -out {pem}".split())
+    server = f"openssl s_server -www -cert {pem} -key {pem}.key -accept {tls_port}"
+    deployment.world.run(host, "tls", server.split())
+    mesh.configure("terminating-gateway", "exit", Services=[{"Name": "*"}])
+    for name, protocol, address, at in (
+        ("by-ip", "tcp", host.lan, port),
+        ("by-host", "http", "localhost", port),
+        ("by-sni", "tcp", "localhost", tls_port),
+    ):
+        destination = {"Addresses": [address], "Port": at}
+        mesh.configure("service-defaults", name, Protocol=protocol, Destination=destination)
+    token = mesh.token("exit", "by-ip", "by-host", "by-sni")
+    mesh.register(host, {"Kind": "terminating-gateway", "Name": "exit", "Port": 9443}, token)
+    mesh.envoy(host, "exit", "-proxy-id=exit", token=token)
+    mesh.intention("web", "by-host", "allow")
+    mesh.intention("web", "by-sni", "allow")
+    nowhere, url = ("--connect-to", "::192.0.2.1:"), f"http://{host.lan}:{port}"
+    gets("outside", *nowhere, f"http://localhost:{port}")
+    becomes(lambda: "s_server" in deployment.curl(*nowhere, f"https://localhost:{tls_port}"), True)
+    gets("open", f"http://api.virtual.consul:{port}")
+    gets("outside", url)
+    assert "s_server" in deployment.curl(f"https://{host.lan}:{tls_port}")
+    mesh.configure("mesh", "mesh", TransparentProxy={"MeshDestinationsOnly": True})
+    gets(REFUSED, url)
+    gets(REFUSED, f"https://{host.lan}:{tls_port}")
+    mesh.intention("web", "by-ip", "allow")
+    gets("outside", url)
+
+
+def _exclusions(deployment: Deployment) -> None:
+    host = deployment.world.host("dc1-g1")
+    port = deployment.outsider(host, "excluded")
+    for flag in (f"outbound-port={port}", f"outbound-cidr={host.lan}/32", "uid=65534"):
+        deployment.redirect(deployment.home, "web", f"-exclude-{flag}")
+        deployment.gets("excluded", f"http://{host.lan}:{port}")
+    namespace = f"-netns=/var/run/netns/{deployment.network.namespace(deployment.home)}"
+    deployment.redirect(host, "web", namespace, "-node-name=dc1-c1")
+    assert deployment.curl(f"http://{host.lan}:{port}") == REFUSED
+    deployment.gets("open", "http://api.virtual.consul")

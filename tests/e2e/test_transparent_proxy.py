@@ -1,0 +1,34 @@
+"""An unmodified program calls a service by name. `soak_transparent_proxy.py` tries each setting."""
+
+from __future__ import annotations
+
+import pytest
+from mesh_cases import becomes
+from transparent_deployment import REFUSED, Deployment, spec
+
+from proconsul.testing.worlds import DatacenterSpec, Worlds
+
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(360)]
+
+
+def test_curl_calls_a_service_by_name_and_fails_over_to_another_datacenter(worlds: Worlds) -> None:
+    with worlds(spec(DatacenterSpec("dc1", clients=1), DatacenterSpec("dc2"))) as world:
+        deployment = Deployment(world, Mode="transparent")
+        mesh, url = deployment.mesh, "http://api.virtual.consul"
+
+        def verdicts() -> list[str]:
+            why = mesh.primary.get("/v1/internal/mesh/why", source="web", destination="api")
+            return [path["Verdict"] for path in why["Paths"]]
+
+        near = mesh.service(world.host("dc1-g1"), "api", instance="near")
+        mesh.service(world.host("dc2-g1"), "api", instance="far")
+        mesh.configure("proxy-defaults", "global", MeshGateway={"Mode": "local"})
+        mesh.configure("service-resolver", "api", Failover={"*": {"Datacenters": ["dc2"]}})
+        intention = mesh.intention("web", "api", "allow")
+        deployment.gets("near", url)
+        becomes(verdicts, ["works", "works"])
+        mesh.remove(near)
+        deployment.gets("far", url)
+        mesh.primary.delete(intention)
+        deployment.gets(REFUSED, url)
+        becomes(lambda: "works" in verdicts(), False)

@@ -1,0 +1,62 @@
+"""curl on a host with a transparent sidecar, under default deny and the documented firewall.
+
+Agents and Envoys run as root, which is excluded from the redirection. curl runs as `nobody`.
+"""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+
+from mesh_cases import becomes
+from nearest_deployment import PORTS
+
+from proconsul.testing.datacenters import application, netns
+from proconsul.testing.datacenters.mesh import Mesh
+from proconsul.testing.datacenters.spec import Host
+from proconsul.testing.worlds import AclSpec, DatacenterSpec, NetnsNetwork, World, WorldSpec
+
+REFUSED = "refused"
+
+
+def spec(*datacenters: DatacenterSpec) -> WorldSpec:
+    return WorldSpec(datacenters, acl=AclSpec(open_reads=True), agent_config=PORTS)
+
+
+class Deployment:
+    """`web` runs on `dc1-c1`. Its registration names no upstream."""
+
+    def __init__(self, world: World, **proxy: object) -> None:
+        assert isinstance(world.network, NetnsNetwork)
+        self.world, self.network, self.mesh = world, world.network, Mesh(world)
+        self.home = world.host("dc1-c1")
+        self.network.close_firewall()
+        self.network.use_resolver(self.home, "127.0.0.1")
+        self.web = self.mesh.service(self.home, "web", proxy=proxy)
+        self.redirect(self.home, "web")
+
+    def redirect(self, host: Host, service: str, *flags: str) -> None:
+        argv = [*self.world.programs.proconsul(), "connect", "redirect-traffic", "-proxy-uid=0"]
+        argv += [f"-proxy-id={service}-sidecar-proxy", f"-token={self.mesh.token(service)}"]
+        argv += ["-consul-dns-port=8600", "-exclude-inbound-port=8301", *flags]
+        netns.run(self.network.command(host, argv))
+
+    def outsider(self, host: Host, name: str) -> int:
+        """Starts a server outside the mesh, and returns its port."""
+        port = self.mesh.port()
+        argv = [sys.executable, "-IS", application.__file__, name, "0.0.0.0", str(port)]
+        self.world.run(host, name, argv)
+        return port
+
+    def curl(self, *arguments: str, host: Host | None = None) -> str:
+        """Returns the name of the instance that responds, or another body, or `REFUSED`."""
+        argv = ["setpriv", "--reuid=65534", "curl", "-qsfk", "-m5", "--noproxy", "*", *arguments]
+        argv = self.network.command(host or self.home, argv)
+        done = subprocess.run(argv, capture_output=True, text=True, check=False)
+        if done.returncode:
+            return REFUSED
+        return json.loads(done.stdout)["name"] if done.stdout.startswith("{") else done.stdout
+
+    def gets(self, wanted: str, *arguments: str, host: Host | None = None) -> None:
+        becomes(lambda: self.curl(*arguments, host=host), wanted)

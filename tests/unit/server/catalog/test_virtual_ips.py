@@ -1,0 +1,102 @@
+"""Virtual IPs and the upstreams that follow from intentions, on a real server in this process."""
+
+from __future__ import annotations
+
+import asyncio
+from ipaddress import ip_address
+from typing import Any
+
+import pytest
+from server_support import running, server_config
+
+from proconsul.domain import virtual_ips as v
+from proconsul.domain.config_entries.forms import from_map
+from proconsul.domain.config_entries.messages import ConfigEntryRequest
+from proconsul.rpc import methods
+from proconsul.server.catalog import virtual_ips
+from proconsul.server.server import Server
+from proconsul.telemetry.metrics import Metrics
+from proconsul.testing.waiting import until
+from proconsul.util.errors import ProconsulError
+
+
+def test_a_collision_moves_the_newcomer_only() -> None:
+    old = v.VirtualIP("old", v.free_address("new", ()))
+    table = v.allocate({"old": old}, {"new", "NEW", "old"})
+    assert table.keys() == {"old", "new"}
+    assert table["old"] == old
+    assert table["new"].address != old.address
+    assert ip_address(table["new"].address) in v.VIRTUAL_NETWORK
+
+
+@pytest.mark.parametrize(
+    ("fields", "error"),
+    [
+        ({"Mode": "invisible"}, "Invalid Proxy Mode"),
+        ({"MutualTLSMode": "lax"}, "Invalid MutualTLSMode"),
+        ({"TransparentProxy": {"OutboundListenerPort": 65536}}, "OutboundListenerPort"),
+        ({"Destination": {"Port": 1}}, "at least one valid address"),
+        ({"Destination": {"Addresses": ["*.com"], "Port": 1}}, "without wildcards"),
+        ({"Destination": {"Addresses": ["a.b", "A-b"], "Port": 1}}, "Duplicate"),
+        ({"Destination": {"Addresses": ["a"]}}, "Invalid Port"),
+    ],
+)
+def test_invalid_settings_are_refused(fields: dict[str, Any], error: str) -> None:
+    with pytest.raises(ProconsulError, match=error):
+        from_map({"Kind": "service-defaults", "Name": "a", **fields}).normalize().validate()
+
+
+def test_addresses_are_stored_only_while_they_are_needed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(virtual_ips, "RETENTION_S", 0.1)
+    monkeypatch.setattr(virtual_ips, "BATCH_S", 0)
+
+    async def test() -> None:
+        server = Server(server_config("s1", bootstrap=True), Metrics())
+
+        async def write(kind: str, name: str, **fields: Any) -> None:
+            entry = from_map({"Kind": kind, "Name": name, **fields})
+            await server.call(methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest("", "dc1", entry))
+
+        async def assign(name: str, *addresses: str) -> v.ManualVIPsResponse:
+            request = v.ManualVIPsRequest(datacenter="dc1", service=name, manual_vips=[*addresses])
+            return await server.call(methods.INTERNAL_ASSIGN_VIRTUAL_IPS, request)
+
+        async with running(server):
+            await write("service-intentions", "*", Sources=[{"Name": "web", "Action": "deny"}])
+            await write("service-intentions", "db", Sources=[{"Name": "*", "Action": "allow"}])
+            await write("service-resolver", "other")
+            assert not server.store.metadata.has_records()
+            central = {"Defaults": {"ConnectTimeoutMs": 7}}
+            await write("service-defaults", "web", Mode="transparent", UpstreamConfig=central)
+            await until(server.store.metadata.has_records)
+            assert not (await assign("missing", "10.0.0.1")).found
+            await assign("other", "10.0.0.1")
+            assert (await assign("db", "10.0.0.1")).unassigned_from == ("other",)
+            request = v.ImplicitUpstreamsRequest(datacenter="dc1", service_name="web")
+            (db,) = (await server.call(methods.INTERNAL_IMPLICIT_UPSTREAMS, request)).upstreams
+            assert db.addresses == (v.free_address("db", ()), "10.0.0.1")
+            assert db.settings.config == {"connect_timeout_ms": 7}
+            await write("service-defaults", "web")
+            await assign("db")
+            await until(lambda: not server.store.metadata.has_records())
+
+    asyncio.run(test())
+
+
+@pytest.mark.parametrize("is_allowed", [True, False])
+def test_bootstrap_entries_need_the_permission_for_permissive_mode_too(is_allowed: bool) -> None:
+    given = (
+        {"Kind": "service-defaults", "Name": "a", "MutualTLSMode": "permissive"},
+        {"Kind": "mesh", "AllowEnablingPermissiveMutualTLS": is_allowed},
+        {"Kind": "service-defaults", "Name": "last"},
+    )
+    entries = tuple(from_map(fields).normalize() for fields in given)
+
+    async def test() -> None:
+        server = Server(server_config("s1", bootstrap=True, config_entries=entries), Metrics())
+        async with running(server):
+            find = server.store.config_entries.find
+            await until(lambda: find("service-defaults", "last") is not None)
+            assert (find("service-defaults", "a") is not None) == is_allowed
+
+    asyncio.run(test())
