@@ -29,15 +29,26 @@ EJECTION = {
     "Interval": "7s", "MaxFailures": 9, "EnforcingConsecutive5xx": 0, "MaxEjectionPercent": 40,
     "BaseEjectionTime": "400s",
 }  # fmt: skip
+TCP_PROXY = {"name": "envoy.tcp_proxy", "config": {"stat_prefix": "own", "cluster": "own_cluster"}}
+LISTENER = {
+    "name": "own_listener",
+    "address": {"pipe": {"path": "@own"}},
+    "filter_chains": [{"filters": [TCP_PROXY]}],
+}
 UPSTREAMS = {
     "Defaults": {"ConnectTimeoutMs": 8000, "Limits": {"MaxConnections": 71}},
     "Overrides": [
+        {
+            "Name": "own",
+            "EnvoyClusterJSON": '{"name": "own_cluster", "connect_timeout": "64s"}',
+            "EnvoyListenerJSON": json.dumps(LISTENER),
+        },
         {
             "Name": "api",
             "Limits": {"MaxPendingRequests": 72, "MaxConcurrentRequests": 73},
             "PassiveHealthCheck": EJECTION,
             "BalanceOutboundConnections": "exact_balance",
-        }
+        },
     ],
 }
 API = {
@@ -48,6 +59,9 @@ API = {
 }
 CONFIG = {
     "max_request_headers_kb": 96,
+    "xds_fetch_timeout_ms": 63000,
+    "envoy_gateway_remote_tcp_enable_keepalive": True,
+    "envoy_gateway_remote_tcp_keepalive_time": 75,
     "local_idle_timeout_ms": 62000,
     "envoy_listener_tracing_json": '{"max_path_tag_length": 74}',
 }
@@ -110,7 +124,9 @@ def services(worlds: Worlds) -> Iterator[Services]:
             "LocalBindSocketPath": f"{folder}/to-db",
             "LocalBindSocketMode": "0640",
         }
-        web = mesh.service(host, "web", upstream("api"), {**upstream("db"), **to_db})
+        web = mesh.service(
+            host, "web", upstream("api"), upstream("own"), {**upstream("db"), **to_db}
+        )
         db = mesh.service(host, "db", Port=0, SocketPath=f"{folder}/db")
         found = Services(mesh, web, mesh.service(host, "api"), db, Path(folder))
         found.allow("api", "web")
@@ -129,6 +145,10 @@ def services(worlds: Worlds) -> Iterator[Services]:
         ("web", ".*api.default.*", '"consecutive_5xx": 9, "interval": "7s"'),
         ("web", ".*api.default.*", '"base_ejection_time": "400s"'),
         ("web", ".*api.default.*", '"max_ejection_percent": 40, "enforcing_consecutive_5xx": 0'),
+        ("web", ".*api.default.*", '"initial_fetch_timeout": "63s"'),
+        ("web", "api:.*", '"initial_fetch_timeout": "63s"'),
+        ("web", "own_cluster", '"connect_timeout": "64s"'),
+        ("web", "own_listener", '"stat_prefix": "own"'),
         ("web", "api:.*", '"exact_balance"'),
         ("web", "api:.*", '"max_path_tag_length": 74'),
         ("api", "public_listener.*", '"exact_balance"'),
@@ -140,7 +160,7 @@ def services(worlds: Worlds) -> Iterator[Services]:
 def test_envoy_has_the_setting(services: Services, proxy: str, name: str, setting: str) -> None:
     admin = getattr(services, proxy).admin
     eventually(lambda: setting in json.dumps(admin.api.get("/config_dump", name_regex=name)))
-    assert "error_state" not in json.dumps(admin.api.get("/config_dump", name_regex=name))
+    eventually(lambda: "error_state" not in str(admin.api.get("/config_dump", name_regex=name)))
 
 
 def test_a_call_passes_through_unix_sockets(services: Services) -> None:
@@ -249,6 +269,27 @@ def test_a_log_that_envoy_refuses_does_not_hold_up_intentions(services: Services
         eventually(
             lambda admin=proxy.admin: "error_state" not in str(admin.api.get("/config_dump"))
         )
+
+
+@pytest.mark.parametrize("kind", ["mesh-gateway", "ingress-gateway", "terminating-gateway"])
+def test_gateways_have_the_settings_too(services: Services, kind: str) -> None:
+    mesh, host, port = services.mesh, services.web.host, services.mesh.port()
+    services.log(DisableListenerLogs=kind == "ingress-gateway")
+    newest = {"TLSMinVersion": "TLSv1_3"}
+    mesh.configure("mesh", "mesh", TLS={"Incoming": newest, "Outgoing": newest})
+    linked = {"Services": [{"Name": "outside"}]}
+    if kind != "mesh-gateway":
+        entry = {"Listeners": [{"Port": port, **linked}]} if kind == "ingress-gateway" else linked
+        mesh.configure(kind, kind, **entry)
+    token = mesh.token(kind, "outside")
+    mesh.register(host, {"Kind": kind, "Name": kind, "Port": port}, token)
+    envoy, admin = mesh.envoy(host, kind, f"-proxy-id={kind}", token=token)
+    eventually(lambda: "access_log" in str(admin.listener("")["filter_chains"]))
+    eventually(lambda: ("access_log" in admin.listener("")) == (kind != "ingress-gateway"))
+    dump = json.dumps(admin.api.get("/config_dump"))
+    assert '"int_value": "75"' in dump
+    assert ('"tls_minimum_protocol_version": "TLSv1_3"' in dump) == (kind != "mesh-gateway")
+    envoy.kill()
 
 
 def test_a_proxy_without_an_agent_is_merged_on_request(services: Services) -> None:

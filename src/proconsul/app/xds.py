@@ -68,6 +68,7 @@ def _source(agent: Agent, config: AgentConfig, scope: TaskScope) -> ProxySource:
         address=config.addresses.advertise,
         default_allows=not identity.acls_enabled or config.acl.default_policy != "deny",
         exposed_checks=agent.registrations.exposed.paths,
+        wait_for_defaults=agent.registrations.central.wait_for_defaults,
     )
     queries = ProxyQueries(identity.datacenter, agent.core.call, agent.connect.leaves, scope)
     return ProxySource(

@@ -1,4 +1,4 @@
-"""Settings that apply to all listeners or clusters of a proxy: the entry `mesh`, access logs and tracing.
+"""Settings that apply to all listeners or clusters of a proxy, such as the entry `mesh` and access logs.
 
 They are applied to the finished resources, so that they hold for every kind of proxy and for hand-written
 JSON. A proxy without such settings skips this step.
@@ -24,10 +24,10 @@ from envoy.extensions.transport_sockets.tls.v3.tls_pb2 import (
 from msgspec import Struct
 
 from proconsul.domain.access_logs import AccessLogs
-from proconsul.domain.catalog import ConnectProxyConfig
+from proconsul.domain.catalog import NodeService
 from proconsul.domain.config_entries.mesh import MeshConfigEntry, MeshHttpConfig
 from proconsul.domain.config_entries.tls_options import TlsOptions
-from proconsul.envoy import tls
+from proconsul.envoy import clusters, tls
 from proconsul.envoy.access_logs import access_log
 from proconsul.envoy.assembly import Assembly, Part
 from proconsul.envoy.escape_hatches import TRACING_JSON, parse_resource
@@ -45,6 +45,12 @@ from proconsul.envoy.settings import Settings
 
 HEADERS_KB_MAX = 8192
 """Envoy refuses a listener with a higher limit."""
+_KEEPALIVE = {
+    "envoy_gateway_remote_tcp_keepalive_time": (clusters.TCP_KEEPIDLE, 32767),
+    "envoy_gateway_remote_tcp_keepalive_interval": (clusters.TCP_KEEPINTVL, 32767),
+    "envoy_gateway_remote_tcp_keepalive_probes": (clusters.TCP_KEEPCNT, 127),
+}
+"""The socket option of each setting, and the highest value that Linux accepts."""
 
 
 class ProxyOptions(Struct, frozen=True):
@@ -57,10 +63,20 @@ class ProxyOptions(Struct, frozen=True):
     headers_kb_max: int = 0
     logs: AccessLogs | None = None
     tracing_json: str = ""
+    fetch_timeout_ms: int | None = None
+    keepalive: dict[int, int] | None = None
+    """Values of socket options, by their numbers."""
 
     @classmethod
-    def of(cls, proxy: ConnectProxyConfig, mesh: MeshConfigEntry) -> ProxyOptions:
-        settings = Settings(proxy.config)
+    def of(cls, service: NodeService, mesh: MeshConfigEntry) -> ProxyOptions:
+        proxy, settings = service.proxy, Settings(service.proxy.config)
+        keepalive = None
+        if service.is_gateway and settings.flag("envoy_gateway_remote_tcp_enable_keepalive"):
+            keepalive = {
+                option: min(value, highest)
+                for key, (option, highest) in _KEEPALIVE.items()
+                if (value := settings.number(key))
+            }
         return cls(
             incoming_tls=mesh.tls.incoming if mesh.tls else None,
             outgoing_tls=mesh.tls.outgoing if mesh.tls else None,
@@ -69,6 +85,8 @@ class ProxyOptions(Struct, frozen=True):
             headers_kb_max=min(settings.number("max_request_headers_kb") or 0, HEADERS_KB_MAX),
             logs=proxy.access_logs if proxy.access_logs and proxy.access_logs.enabled else None,
             tracing_json=settings.text(TRACING_JSON),
+            fetch_timeout_ms=settings.number("xds_fetch_timeout_ms"),
+            keepalive=keepalive,
         )
 
 
@@ -81,8 +99,8 @@ def apply_options(resources: ResourceSet, options: ProxyOptions, assembly: Assem
         for name, resource in by_name.items():
             if type_url == LISTENER:
                 _add_listener(assembly, resource, options, tracing)
-            elif type_url == CLUSTER and options.outgoing_tls:
-                assembly.add(name, _cluster, resource, options.outgoing_tls)
+            elif type_url == CLUSTER:
+                assembly.add(name, _cluster, resource, options)
             elif type_url == ROUTE and options.validates_clusters:
                 assembly.add(name, _validating_routes, resource)
             else:
@@ -116,6 +134,7 @@ def _listener(resource: XdsResource, options: ProxyOptions) -> XdsResource:
             if is_from_mesh and options.incoming_tls:
                 tls.restrict(context, options.incoming_tls)
         for manager in _edit(chain.filters, HttpConnectionManager):
+            _set_fetch_timeout(manager.rds.config_source, options)
             if options.headers_kb_max:
                 manager.max_request_headers_kb.value = options.headers_kb_max
             if is_from_mesh and options.http:
@@ -155,13 +174,22 @@ def _observed(resource: XdsResource, logs: AccessLogs | None, tracing: Any) -> P
     yield replace(XdsResource.of(resource.name, listener), fallback=resource)
 
 
-def _cluster(resource: XdsResource, options: TlsOptions) -> Part:
+def _cluster(resource: XdsResource, options: ProxyOptions) -> Part:
     cluster = Cluster.FromString(resource.body)
     matches = (match.transport_socket for match in cluster.transport_socket_matches)
     for context in _edit([cluster.transport_socket, *matches], UpstreamTlsContext):
-        if tls.is_mutual(context):
-            tls.restrict(context, options)
+        if tls.is_mutual(context) and options.outgoing_tls:
+            tls.restrict(context, options.outgoing_tls)
+    for option in cluster.upstream_bind_config.socket_options:
+        if option.level == clusters.IPPROTO_TCP and options.keepalive:
+            option.int_value = options.keepalive.get(option.name, option.int_value)
+    _set_fetch_timeout(cluster.eds_cluster_config.eds_config, options)
     yield XdsResource.of(resource.name, cluster)
+
+
+def _set_fetch_timeout(source: Any, options: ProxyOptions) -> None:
+    if options.fetch_timeout_ms is not None and source.HasField("ads"):
+        source.initial_fetch_timeout.CopyFrom(clusters.duration(options.fetch_timeout_ms / 1000))
 
 
 def _validating_routes(resource: XdsResource) -> Part:

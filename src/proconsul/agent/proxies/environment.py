@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
 from proconsul.domain.catalog import ExposePath, NodeService
@@ -21,3 +21,5 @@ class ProxyEnvironment:
     """True if calls are allowed for which there is no intention."""
     exposed_checks: Callable[[NodeService], Sequence[ExposePath]]
     """Returns the paths by which the agent checks the service behind a sidecar."""
+    wait_for_defaults: Callable[[str], Awaitable[None]] | None = None
+    """Returns when the registration with this ID includes the settings of config entries."""

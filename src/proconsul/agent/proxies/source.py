@@ -90,7 +90,7 @@ def _collect(
     snapshot = yield from KINDS[proxy.kind].snapshot(proxy, agent, inputs)
     if snapshot is None or mesh is None:
         return None
-    return snapshot, ProxyOptions.of(proxy.proxy, mesh)
+    return snapshot, ProxyOptions.of(proxy, mesh)
 
 
 class _Builder:
@@ -186,6 +186,8 @@ class ProxySource:
                 snapshot, options = found or (None, builder.options)
                 if inputs.is_token_unknown and reading.replace(registered):
                     continue
+                if found and builder.snapshot is None and await self._gained_defaults(proxy):
+                    continue
                 current_banner = partial(self._banner, proxy, token, reading.token(registered))
                 if (banner := await current_banner()) and snapshot is not None:
                     snapshot = replace(snapshot, banner=banner)
@@ -210,6 +212,12 @@ class ProxySource:
         finally:
             unsubscribe()
             inputs.close()
+
+    async def _gained_defaults(self, proxy: NodeService) -> bool:
+        """A first configuration without the defaults would replace the listeners of a running Envoy."""
+        if self._environment.wait_for_defaults is not None:
+            await self._environment.wait_for_defaults(proxy.id)
+        return self._state.service(proxy.id) is not proxy
 
     async def _banner(
         self, proxy: NodeService, envoy_token: str, reading_token: str

@@ -10,9 +10,10 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import replace
 
+from proconsul.agent.sync.refusals import is_refusal
 from proconsul.agent.tokens import AgentTokens
 from proconsul.cluster.rate import Backoff
 from proconsul.domain.catalog import NodeService
@@ -22,6 +23,7 @@ from proconsul.domain.mesh_requests import ServiceConfigRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.time_limit import wait_for_event
 from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.errors import ProconsulError
 
@@ -34,6 +36,8 @@ class _Registered(Struct):
     service: NodeService
     token: str
     watch: asyncio.Task[None] | None = None
+    answered: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set when the servers have sent the defaults, or have refused to."""
 
 
 class CentralConfig:
@@ -95,6 +99,11 @@ class CentralConfig:
             )
         return merged(service, self._defaults.get(service.id))
 
+    async def wait_for_defaults(self, service_id: str) -> None:
+        """Waits briefly if a proxy lacks its defaults, which it does after a restart of the agent."""
+        if service_id not in self._defaults and (known := self._registered.get(service_id)):
+            await wait_for_event(known.answered, 2 * QUERY_RETRY_S)
+
     def removed(self, service_id: str) -> None:
         """The service was deregistered."""
         self._stop(service_id)
@@ -131,6 +140,8 @@ class CentralConfig:
                         "error handling service update: error watching service config: %s", text
                     )
                 complaint, index = text, 0
+                if is_refusal(error):
+                    registered.answered.set()
                 await backoff.wait()
                 continue
             backoff.reset()
@@ -141,3 +152,4 @@ class CentralConfig:
             after = merged(registered.service, response)
             if after != before:
                 self._changed(after, registered.token)
+            registered.answered.set()

@@ -176,3 +176,12 @@ def test_other_services_are_none_of_its_business(enabled: bool) -> None:
         assert servers.asked == []
 
     central(test, enabled=enabled)
+
+
+def test_a_proxy_from_before_a_restart_can_wait_for_its_defaults() -> None:
+    async def test(_servers: Servers, config: CentralConfig, seen: list[NodeService]) -> None:
+        assert config.registered(PROXY, "") == PROXY
+        await config.wait_for_defaults(PROXY.id)
+        assert seen == [merged(PROXY, DEFAULTS)]
+
+    central(test)

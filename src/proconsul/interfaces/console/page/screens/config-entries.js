@@ -40,6 +40,7 @@ const KINDS = {
   "service-intentions": { Sources: [{ Name: "", Action: "allow" }] },
   "jwt-provider": { Issuer: "", JSONWebKeySet: { Remote: { URI: "" } } },
   "proxy-defaults": { Name: "global", MeshGateway: { Mode: "local" } },
+  mesh: { Name: "mesh", TLS: { Incoming: { TLSMinVersion: "TLSv1_2" } } },
   "ingress-gateway": { Listeners: [{ Port: 8080, Protocol: "tcp", Services: [{ Name: "" }] }] },
   "terminating-gateway": { Services: [{ Name: "" }] },
 };
@@ -58,9 +59,17 @@ export function configEntries() {
       kind,
     ),
     answered(feed, READ, (all) =>
-      all.length ? entries(all) : empty("entries of this kind", "The defaults apply.", READ),
+      all.length ? entries(all.map(named)) : empty("entries of this kind", "The defaults apply.", READ),
     ),
   ];
+}
+
+/**
+ * The API omits the name of the entry `mesh`.
+ * @param {ConfigEntry} entry
+ */
+function named(entry) {
+  return { ...entry, Name: entry.Name ?? entry.Kind };
 }
 
 /** @param {ConfigEntry[]} all */
@@ -155,6 +164,6 @@ function remove(entry) {
 async function indexInPrimary(seen) {
   const { PrimaryDatacenter } = await send("GET", "internal/console");
   const stored = await send("GET", path`config/${seen.Kind}/${seen.Name}`, { dc: PrimaryDatacenter });
-  if (!stored || entryText(stored) !== entryText(seen)) throw new Error(CHANGED);
+  if (!stored || entryText(named(stored)) !== entryText(seen)) throw new Error(CHANGED);
   return stored.ModifyIndex;
 }
