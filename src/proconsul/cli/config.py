@@ -23,16 +23,27 @@ def _write(parsed: Parsed) -> int:
         )
     entry = _decode(load_file(parsed.args[0]))
     from proconsul.domain.golang.json import to_json
-    from proconsul.domain.json_view import json_view
 
     named = f"{entry.kind}/{entry.name}"
     query = {"cas": str(parsed["modify-index"])} if parsed["cas"] else {}
     with error_prefix(f"Error writing config entry {named}"):
-        response = connect(parsed).put("/v1/config", to_json(json_view(entry)), query)
+        response = connect(parsed).put("/v1/config", to_json(_view(entry)), query)
     if b"true" not in response:
         raise CommandError(f"Config entry not updated: {named}")
     out(f"Config entry written: {named}")
     return 0
+
+
+def _view(entry: ConfigEntry) -> dict[str, Any]:
+    """Returns the JSON without the empty objects of unset fields, which Consul 1.8 would refuse."""
+    from msgspec import UNSET
+
+    from proconsul.domain.fields import declared_fields
+    from proconsul.domain.json_view import json_view
+
+    fields = declared_fields(type(entry))
+    unset = {field.encode_name for field in fields if getattr(entry, field.name) is UNSET}
+    return {key: value for key, value in json_view(entry).items() if key not in unset}
 
 
 def _decode(text: str) -> ConfigEntry:
@@ -87,13 +98,12 @@ def _shown(response: dict[str, Any]) -> str:
 
     from proconsul.domain.golang.json import to_json
     from proconsul.domain.golang.weak_decode import WeakDecodeError, weak_decode
-    from proconsul.domain.json_view import json_view
 
     try:
         entry, _ = weak_decode(response, type(_empty(response.get("Kind", ""))))
     except WeakDecodeError as error:
         raise CommandError(str(error)) from None
-    shown = json_view(entry)
+    shown = _view(entry)
     for key in _OMITTED & shown.keys():
         if not shown[key]:
             del shown[key]

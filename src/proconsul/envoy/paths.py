@@ -1,7 +1,7 @@
 """Matches the paths in permissions of intentions, however a caller spells them (CVE-2024-10005).
 
 Envoy resolves `..` and backslashes. Applications may also merge slashes, decode `%2F`, or drop `;parameters`.
-Later versions of Consul can rewrite such paths, which breaks applications that need them. Here they pass
+The entry `mesh` can rewrite such paths, which breaks applications that need them. By default they pass
 unchanged, but a denial covers all spellings, and an allowance does not cover a disguised `..`.
 """
 
