@@ -110,7 +110,7 @@ UNLIKE = (
     (("PUT", "/v1/connect/ca/configuration", STALE), (500, "it changed meanwhile"), (200, "")),
     (
         ("PUT", "/v1/connect/ca/configuration", '{"Provider": "vault", "Config": {}}'),
-        (500, "not supported"),
+        (500, "must provide a Vault token or configure a Vault auth method"),
         (500, "must provide a Vault token"),
     ),
     (

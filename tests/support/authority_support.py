@@ -41,6 +41,7 @@ class Datacenter:
         self.datacenter, self.index = name, 0
         self.config = SimpleNamespace(
             identity=Identity("s1", "i", name, name if is_primary else "dc1"),
+            ca_provider="consul",
             ca_config=initial,
             connect_enabled=True,
             replication_token=str,
@@ -57,6 +58,9 @@ class Datacenter:
         self.ca = CertificateAuthority(self)  # type: ignore[arg-type]
         self.signer = LeafSigner(self.ca)
         self.refusal: Exception | None = None
+
+    def has_consul_servers(self) -> bool:
+        return False
 
     def unix_ns(self) -> int:
         return self.now_ns

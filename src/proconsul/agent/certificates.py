@@ -79,10 +79,11 @@ def mesh_certificates(identity: Identity, connect: ConnectQueries) -> list[Use]:
         return active.root_cert if active is not None else ""
 
     def signing() -> str:
-        """The primary signs with the root, a secondary with the last intermediate of the list."""
+        """A primary without Vault signs with the root, all others with the last intermediate."""
         active = connect.active_root().value
         own = active.intermediate_certs if active is not None else None
-        return own[-1] if own and not identity.is_primary else root()
+        in_vault = any(state.in_vault for state in connect.signing_states())
+        return own[-1] if own and (in_vault or not identity.is_primary) else root()
 
     return [
         Use("mesh root CA", "consul.mesh.active-root-ca.expiry", ROTATE_ROOT, root),

@@ -144,6 +144,7 @@ def server_config(config: AgentConfig, replication_token: Callable[[], str]) -> 
         autopilot=_autopilot(config),
         acl=acl_settings(config),
         connect_enabled=config.connect.enabled,
+        ca_provider=config.connect.ca_provider,
         ca_config=config.connect.ca_config,
         auto_encrypt=config.auto_encrypt.allow_tls,
         agent_ca=config.agent_ca.enabled,

@@ -301,7 +301,7 @@ def _absent() -> dict[str, Any]:
 def without_secrets(value: Any, name: str = "") -> Any:
     """Returns free-form settings without headers, and without texts that are secrets by their name."""
     if isinstance(value, Mapping):
-        hides = name.lower() == "header"
+        hides = name.lower() in ("header", "params")
         return {
             str(key): HIDDEN if hides else without_secrets(item, str(key))
             for key, item in value.items()

@@ -11,6 +11,7 @@ from typing import Any
 
 from proconsul.config import model
 from proconsul.domain import ca_config
+from proconsul.domain.vault_config import VAULT, parse_vault
 
 
 def build(tree: Mapping[str, Any], warnings: list[str]) -> model.AutoEncryptSection:
@@ -40,9 +41,12 @@ def check(config: model.AgentConfig, refuse: Callable[..., None]) -> None:
         not config.server and auto.allow_tls, "auto_encrypt.allow_tls",
         "auto_encrypt.allow_tls can only be used on a server.", "Remove it",
     )  # fmt: skip
-    if config.connect.ca_provider == "consul":
+    if config.connect.ca_provider in ("consul", VAULT):
         try:
             ca_config.parse(config.connect.ca_config)
+            if config.connect.ca_provider == VAULT:
+                is_primary = config.datacenter == config.primary_datacenter
+                parse_vault(config.connect.ca_config, needs_root=is_primary)
         except ca_config.CaConfigError as error:
             refuse(True, "connect.ca_config", str(error), "Correct it")
 

@@ -323,11 +323,11 @@ class _Rules:
             "Raise the limit of open files (ulimit -n)",
         )  # fmt: skip
         self.refuse(
-            c.connect.ca_provider not in ("", "consul"), "connect.ca_provider",
+            c.connect.ca_provider not in ("", "consul", "vault"), "connect.ca_provider",
             f"connect.ca_provider \"{c.connect.ca_provider}\" is not supported yet"
-            if c.connect.ca_provider in ("vault", "aws-pca")
+            if c.connect.ca_provider == "aws-pca"
             else f"{c.connect.ca_provider} is not a valid CA provider",
-            'Use "consul"',
+            'Use "consul" or "vault"',
         )  # fmt: skip
 
     def dns(self) -> None:

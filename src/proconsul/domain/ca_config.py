@@ -94,19 +94,20 @@ def _decoded(raw: Mapping[str, Any]) -> AuthorityConfig:
         return value.decode("utf-8", "replace") if isinstance(value, bytes) else value
 
     return AuthorityConfig(
-        private_key=_text("PrivateKey", get("PrivateKey")),
-        root_cert=_text("RootCert", get("RootCert")),
-        private_key_type=_text("PrivateKeyType", get("PrivateKeyType")) or default.private_key_type,
+        private_key=as_text("PrivateKey", get("PrivateKey")),
+        root_cert=as_text("RootCert", get("RootCert")),
+        private_key_type=as_text("PrivateKeyType", get("PrivateKeyType"))
+        or default.private_key_type,
         private_key_bits=int(_number("PrivateKeyBits", get("PrivateKeyBits"), 256)),
-        leaf_ttl_ns=_duration("LeafCertTTL", get("LeafCertTTL"), LEAF_TTL_NS),
-        intermediate_ttl_ns=_duration(
+        leaf_ttl_ns=as_duration("LeafCertTTL", get("LeafCertTTL"), LEAF_TTL_NS),
+        intermediate_ttl_ns=as_duration(
             "IntermediateCertTTL", get("IntermediateCertTTL"), INTERMEDIATE_TTL_NS
         ),
-        rotation_ns=_duration("RotationPeriod", get("RotationPeriod"), ROTATION_NS),
+        rotation_ns=as_duration("RotationPeriod", get("RotationPeriod"), ROTATION_NS),
         csr_per_second_max=_number("CSRMaxPerSecond", get("CSRMaxPerSecond"), CSR_PER_SECOND),
         csr_concurrent_max=int(_number("CSRMaxConcurrent", get("CSRMaxConcurrent"), 0)),
-        skip_validate=_flag("SkipValidate", get("SkipValidate")),
-        disable_cross_signing=_flag("DisableCrossSigning", get("DisableCrossSigning")),
+        skip_validate=as_flag("SkipValidate", get("SkipValidate")),
+        disable_cross_signing=as_flag("DisableCrossSigning", get("DisableCrossSigning")),
     )
 
 
@@ -141,7 +142,7 @@ def _wrong(name: str, kind: str, value: object) -> CaConfigError:
     )
 
 
-def _text(name: str, value: Any) -> str:
+def as_text(name: str, value: Any) -> str:
     match value:
         case None:
             return ""
@@ -171,7 +172,7 @@ def _number(name: str, value: Any, default: float) -> float:
     return number
 
 
-def _duration(name: str, value: Any, default: int) -> int:
+def as_duration(name: str, value: Any, default: int) -> int:
     match value:
         case None:
             return default
@@ -189,7 +190,7 @@ def _duration(name: str, value: Any, default: int) -> int:
             return int(_number(name, value, 0))
 
 
-def _flag(name: str, value: Any) -> bool:
+def as_flag(name: str, value: Any) -> bool:
     match value:
         case None:
             return False

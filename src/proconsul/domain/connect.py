@@ -19,6 +19,8 @@ CA_DELETE_PROVIDER_STATE = "delete-provider-state"
 CA_SET_ROOTS_AND_CONFIG = "set-roots-config"
 CA_INCREMENT_PROVIDER_SERIAL = "increment-provider-serial"
 CA_LEAF_INCREMENT_INDEX = "increment-index"
+VAULT_STATE, VAULT_PRIMARY_STATE = "vault:", "vault:primary:"
+"""The prefixes of the IDs of provider states whose key is in Vault."""
 
 
 class CARoot(GoStruct, frozen=True, gc=False):
@@ -67,7 +69,7 @@ class CAConfiguration(GoStruct, frozen=True, gc=False):
 
 
 class CAConsulProviderState(GoStruct, frozen=True, gc=False):
-    """The key and certificates of the built-in provider, which only servers may see."""
+    """The key and certificates of a provider, which only servers may see."""
 
     id: str = ""
     private_key: str = ""
@@ -80,6 +82,16 @@ class CAConsulProviderState(GoStruct, frozen=True, gc=False):
     def signing_cert(self) -> str:
         """The certificate of `private_key`."""
         return self.intermediate_cert or self.root_cert
+
+    @property
+    def in_vault(self) -> bool:
+        """True if `private_key` is only a reference to a key in Vault."""
+        return self.id.startswith(VAULT_STATE)
+
+    @property
+    def is_delegated(self) -> bool:
+        """True if the datacenter got this certificate as a secondary."""
+        return bool(self.intermediate_cert) and not self.id.startswith(VAULT_PRIMARY_STATE)
 
     def root_in(self, roots: list[CARoot]) -> CARoot | None:
         """Returns the one of `roots` under which this key signs."""

@@ -95,6 +95,22 @@ def sign_intermediate(
     Raises `SigningRequestError` for a request that is malformed, not signed by its own key, or for another
     trust domain, and `CertificateError` if the authority's PEM cannot be used.
     """
+    request, public = load_authority_request(request_pem, trust)
+    issuer = load_certificate(authority.certificate_pem)
+    builder = (
+        _builder_for_issuer(request.subject, public, issuer, serial, now, valid)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(key_usage(is_ca=True), critical=True)
+    )
+    if uris_of(request):
+        builder = builder.add_extension(_uri_names([trust.uri]), critical=False)
+    return pem_of(builder.sign(load_key(authority.key_pem), hashes.SHA256()))
+
+
+def load_authority_request(
+    request_pem: str, trust: SigningId
+) -> tuple[x509.CertificateSigningRequest, PublicKey]:
+    """Returns a request for an intermediate of this trust domain. Raises `SigningRequestError`."""
     request, public = load_request(request_pem)
     uris = uris_of(request)
     if len(uris) > 1:
@@ -105,15 +121,16 @@ def sign_intermediate(
             raise SigningRequestError(
                 f'incoming CSR domain "{uri}" is not valid for our domain "{trust.uri}"'
             )
-    issuer = load_certificate(authority.certificate_pem)
-    builder = (
-        _builder_for_issuer(request.subject, public, issuer, serial, now, valid)
-        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(key_usage(is_ca=True), critical=True)
-    )
-    if uris:
-        builder = builder.add_extension(_uri_names([trust.uri]), critical=False)
-    return pem_of(builder.sign(load_key(authority.key_pem), hashes.SHA256()))
+    return request, public
+
+
+def check_leaf(pem: str, subject: Subject) -> None:
+    """Checks that an external CA has signed exactly these names. Raises `ProconsulError`."""
+    values = (extension.value for extension in load_certificate(pem).extensions)
+    names = next((set(v) for v in values if isinstance(v, x509.SubjectAlternativeName)), set())
+    if different := names ^ set(subject.names()):
+        listed = ", ".join(sorted(str(name.value) for name in different))
+        raise SigningRequestError(f"the CA has added or dropped these names: {listed}")
 
 
 def sign_leaf(

@@ -282,6 +282,12 @@ def check_root(root_pem: str, key_pem: str) -> None:
     root, key = load_certificate(root_pem), load_key(key_pem)
     if public_key_of(root) != key.public_key():
         raise CertificateError("RootCert and PrivateKey do not belong together")
+    check_root_chain(root_pem)
+
+
+def check_root_chain(root_pem: str) -> None:
+    """Checks that agents can use a root and the issuers that follow it. Raises `CertificateError`."""
+    root = load_certificate(root_pem)
     if not is_authority(root):
         raise CertificateError("RootCert is not a CA certificate (basic constraints CA:TRUE)")
     if not subject_key_id(root):
@@ -310,11 +316,11 @@ def _check_rest_of_chain(root_pem: str) -> None:
 
 
 def check_intermediate(
-    intermediate_pem: str, root_pem: str, key_pem: str, trust: SigningId, now: datetime
+    intermediate_pem: str, root_pem: str, request_pem: str, trust: SigningId, now: datetime
 ) -> CertificateFacts:
     """Checks the certificate that the primary signed. Raises `CertificateError` with Consul's messages."""
-    certificate, key = load_certificate(intermediate_pem), load_key(key_pem)
-    if public_key_of(certificate) != key.public_key():
+    certificate = load_certificate(intermediate_pem)
+    if public_key_of(certificate) != load_request(request_pem)[1]:
         raise CertificateError("intermediate cert is for a different private key")
     if not is_authority(certificate):
         raise CertificateError("intermediate is not a CA certificate")

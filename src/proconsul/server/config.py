@@ -54,6 +54,7 @@ class ServerConfig(Section, frozen=True):
     coordinate_update_s: float = defaults.COORDINATE_UPDATE_S
     autopilot: AutopilotConfig = DEFAULT_AUTOPILOT
     connect_enabled: bool = False
+    ca_provider: str = "consul"
     ca_config: Mapping[str, Any] = field(default_factory=dict)
     """`connect.ca_config`: the first settings of a new mesh CA."""
     auto_encrypt: bool = False

@@ -197,7 +197,7 @@ class ConnectQueries:
         return self._tables().ca_provider_states.get(state_id)
 
     def signing_states(self) -> list[CAConsulProviderState]:
-        """The built-in provider's states that have a key and its certificate. They are secrets, too."""
+        """The provider states that have a key and its certificate. They are secrets, too."""
         states = self._tables().ca_provider_states.values()
         return [state for state in states if state.private_key and state.root_cert]
 

@@ -28,6 +28,10 @@ _PORTS = {"http": 80, "https": 443}
 class RemoteApiError(ProconsulError):
     """A call failed. The message quotes neither headers nor the query of the URL."""
 
+    def __init__(self, message: str, status: int = 0, body: bytes = b"") -> None:
+        super().__init__(message)
+        self.status, self.body = status, body
+
 
 def trusting(ca_pem: str) -> ssl.SSLContext | None:
     """Returns a context that trusts only these certificates, or None for "". Raises ValueError."""
@@ -60,6 +64,9 @@ async def call_json(
     tls: ssl.SSLContext | None = None,
     headers: Mapping[str, str] | None = None,
     body: object = None,
+    *,
+    method: str = "",
+    server_name: str = "",
 ) -> T:
     """Sends a GET, or a POST if there is a `body`, and decodes the response. Raises `RemoteApiError`.
 
@@ -71,7 +78,7 @@ async def call_json(
         parts = split_url(url)
         shown = f"{parts.scheme}://{parts.netloc}{parts.path}"
         async with asyncio.timeout(TIMEOUT_S):
-            response = await _send(parts, tls, headers or {}, body)
+            response = await _send(parts, tls, headers or {}, body, method, server_name)
             for _ in range(REDIRECTS_MAX):
                 if response.status // 100 != 3 or headers or body is not None:
                     break
@@ -79,8 +86,10 @@ async def call_json(
                 parts = split_url(urljoin(referrer, response.location), referrer=referrer)
                 response = await _send(parts, tls, {}, None)
         if response.status // 100 == 2:
-            return msgspec.json.decode(response.body, type=result)
-        problem = f"status {response.status}"
+            return msgspec.json.decode(
+                b"{}" if response.status == 204 else response.body, type=result
+            )
+        raise RemoteApiError(f"{shown}: status {response.status}", response.status, response.body)
     except TimeoutError:
         problem = f"no response within {TIMEOUT_S:g} s"
     except (OSError, ValueError, RecursionError, msgspec.DecodeError) as error:
@@ -89,7 +98,12 @@ async def call_json(
 
 
 async def _send(
-    url: SplitResult, tls: ssl.SSLContext | None, headers: Mapping[str, str], body: object
+    url: SplitResult,
+    tls: ssl.SSLContext | None,
+    headers: Mapping[str, str],
+    body: object,
+    method: str = "",
+    server_name: str = "",
 ) -> ClientResponse:
     await load("proconsul.net.http.client")
     from proconsul.net.http.client import RESPONSE_BYTES_MAX, send_request
@@ -99,11 +113,13 @@ async def _send(
         fields["Content-Type"] = "application/json"
     exchange = partial(
         send_request,
-        method="GET" if body is None else "POST",
+        method=method or ("GET" if body is None else "POST"),
         target=(url.path or "/") + (f"?{url.query}" if url.query else ""),
         headers={name: [value] for name, value in fields.items()},
         body=[] if body is None else [msgspec.json.encode(body)],
         body_bytes_max=RESPONSE_BYTES_MAX,
     )
     tls = (tls or await tls_context(False)) if url.scheme == "https" else None
-    return await converse(url.hostname or "", url.port or _PORTS[url.scheme], tls, "", exchange)
+    return await converse(
+        url.hostname or "", url.port or _PORTS[url.scheme], tls, server_name, exchange
+    )

@@ -1,4 +1,4 @@
-"""The certificate authority of the mesh: its creation, its settings, and the rotation of its root.
+"""The certificate authority of the mesh: its creation, its roots, and the key that signs.
 
 This follows `CAManager` in agent/consul/leader_connect_ca.go, and agent/consul/server_connect.go. The primary
 creates the root. For the intermediate of another datacenter see `secondary`.
@@ -18,27 +18,20 @@ from proconsul.domain import connect as ca
 from proconsul.domain.federation import raw_time
 from proconsul.domain.messages import MessageType
 from proconsul.domain.spiffe import SigningId
-from proconsul.runtime.workers import load
+from proconsul.domain.vault_config import VAULT, parse_vault
 from proconsul.server.ca.limits import SigningLimits
 from proconsul.server.ca.primary import ensure_root
-from proconsul.server.ca.provider import PROVIDER, CaError, CaProvider, root_row
+from proconsul.server.ca.provider import NO_PROVIDER, PROVIDER, CaError, CaProvider, cross_signed
+from proconsul.server.ca.rotation import reconfigure
+from proconsul.server.ca.vault_keys import VaultKeys
+from proconsul.server.ca.vault_provider import VaultProvider
 from proconsul.server.context import ServerContext
-from proconsul.state.errors import StateError
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.connect.ca")
 
 PRUNE_S = 3600.0
-ROOTS_MAX, ROOTS_CHARS_MAX = 64, 512 * 1024
-"""The limits for all trusted roots together. They are written and loaded in one call, and anybody may read
-them. Each rotation adds one root, which stays for six days by default."""
-STATE_READ_ONLY = "CA Provider State is read-only"
-NO_PROVIDER = "internal error: CA provider is nil"
 NO_ROOT = "internal error: CA root is nil"
-NO_CROSS_SIGNING = (
-    "The current CA Provider does not support cross-signing. You can try again with "
-    "ForceWithoutCrossSigningSet but this may cause disruption - see documentation for more."
-)
 
 
 class CertificateAuthority:
@@ -47,6 +40,7 @@ class CertificateAuthority:
     def __init__(self, context: ServerContext) -> None:
         self.context = context
         self.limits = SigningLimits()
+        self.vault_keys = VaultKeys(context)
         self.changing = asyncio.Lock()
         """Held while settings, roots or the state of the provider change."""
         self.reconfigured = Signal()
@@ -69,7 +63,17 @@ class CertificateAuthority:
         if config is None:
             raise CaError(NO_PROVIDER)
         settings = ca_config.parse_lenient(config.config)
-        return CaProvider(self.context, settings, SigningId(config.cluster_id), self.is_primary)
+        trust = SigningId(config.cluster_id)
+        common = (self.context, settings, trust, self.is_primary, self.vault_keys)
+        if config.provider != VAULT:
+            return CaProvider(*common)
+        root = self.context.store.connect.active_root().value or ca.CARoot()
+        return VaultProvider(*common, parse_vault(config.config), root.root_cert)
+
+    def vault_provider(self) -> VaultProvider | None:
+        """Returns the current provider if it is Vault."""
+        provider = self.provider() if self.config else None
+        return provider if isinstance(provider, VaultProvider) else None
 
     def active_root(self) -> ca.CARoot:
         """Returns the active root. Raises `CaError` if there is none yet."""
@@ -96,8 +100,8 @@ class CertificateAuthority:
         """Returns the signer if it is from an earlier role or root, so that a handover is pending."""
         if (signer := self.signer()) is None:
             return None
-        if self.is_primary:
-            return signer if signer.intermediate_cert else None
+        if self.is_primary and (signer.is_delegated or not signer.in_vault):
+            return signer if signer.is_delegated else None
         root = self.context.store.connect.active_root().value
         return signer if root and not signer.root_in([root]) else None
 
@@ -111,7 +115,8 @@ class CertificateAuthority:
         """Returns the settings of a new CA."""
         given = {k: v for k, v in self.context.config.ca_config.items() if k != "ClusterID"}
         config = {**ca_config.DEFAULTS, **given}
-        return ca.CAConfiguration(cluster_id=cluster_id, provider=PROVIDER, config=config)
+        provider = self.context.config.ca_provider or PROVIDER
+        return ca.CAConfiguration(cluster_id=cluster_id, provider=provider, config=config)
 
     # -- initialisation --------------------------------------------------------------------
 
@@ -140,83 +145,36 @@ class CertificateAuthority:
         Raises `ProconsulError` with Consul's message. Then nothing has changed.
         """
         async with self.changing:
-            old = self.config
-            if old is None:
-                raise CaError(NO_PROVIDER)
-            if given.state and given.state != old.state:
-                raise CaError(STATE_READ_ONLY)
-            # the ID of the cluster never changes
-            config = replace(given, cluster_id=old.cluster_id, state=old.state)
-            if config.provider == old.provider and config.config == old.config:
-                return
-            _known_provider(config.provider)
-            try:
-                settings = ca_config.parse(config.config)
-            except ProconsulError as error:
-                raise CaError(f"error configuring provider: {error}") from error
-            new = CaProvider(self.context, settings, SigningId(config.cluster_id), self.is_primary)
-            if not self.is_primary:
-                # a secondary does not use this key, but a primary restored from this state will
-                if settings.private_key:
-                    await asyncio.to_thread(_check_key, settings.private_key)
-                await self.set_config(config)
-                log.info("Secondary CA provider config updated")
-                self.reconfigured.fire()
-                return
-            await self._change(config, new, old)
+            await reconfigure(self, given)
 
-    async def _change(
-        self, config: ca.CAConfiguration, new: CaProvider, old: ca.CAConfiguration
-    ) -> None:
-        await load("proconsul.pki.ca")
-        from proconsul.pki.certificates import CertificateError
-
-        is_new = new.state is None
-        try:
-            try:
-                await new.make_root()
-                root = await root_row(new.root_pem, config.cluster_id)
-            except ProconsulError as error:
-                raise CaError(f"error generating CA root certificate: {error}") from error
-            if root.id == self.active_root().id:
-                await self.set_config(config)
-                log.info("CA provider config updated")
-                return
-            await self._rotate(config, root, self.provider(old), old)
-        except (CaError, StateError, CertificateError):
-            # These errors mean that the root will not be committed later, so its key can go. (But it may be
-            # committed already, since the log writes roots before it checks the settings.)
-            if is_new and new.root_pem and not self._in_use(new.root_pem):
-                await new.forget()  # noqa: ASYNC120 - if this is cancelled, the error does not matter
-            raise
-        log.info("CA rotated to new root under provider: provider=%s", config.provider)
-
-    def _in_use(self, root_pem: str) -> bool:
-        roots = self.context.store.connect.roots().value
-        return any(root.root_cert.strip() == root_pem.strip() for root in roots)
-
-    async def _rotate(
+    async def activate(
         self,
-        config: ca.CAConfiguration,
-        root: ca.CARoot,
-        before: CaProvider,
-        old: ca.CAConfiguration,
+        provider: CaProvider,
+        config: ca.CAConfiguration | None = None,
+        *,
+        is_trusted: bool = False,
     ) -> None:
-        if before.config.disable_cross_signing:
-            if not config.force_without_cross_signing:
-                raise CaError(NO_CROSS_SIGNING)
-            log.warning(
-                "current CA doesn't support cross signing but CA reconfiguration forced anyway "
-                "with ForceWithoutCrossSigning"
+        """Makes the root of a primary's provider the active one, and its key the signer.
+
+        A signer under another root stays until the proxies are known to trust this one (`is_trusted`).
+        """
+        row, signer = await provider.active_row(), self.signer()
+        active = self.context.store.connect.active_root().value
+        if active and active.id == row.id:
+            chain = [*cross_signed(active), *(row.intermediate_certs or ())] or None
+            row = replace(
+                active,
+                root_cert=row.root_cert,
+                signing_key_id=row.signing_key_id,
+                intermediate_certs=chain,
             )
-        else:
-            crossed = await before.cross_sign(root.root_cert)
-            root = replace(root, intermediate_certs=[crossed])
-        root = self.with_previous_signer(root)
-        rows = [*self.rotated_out(but=root.id), root]  # it may have been active before
-        _refuse_surplus(rows)
-        await self.set_roots(rows, replace(config, modify_index=old.modify_index))
-        await before.forget()
+        if signer and not signer.root_in([row]) and not is_trusted:
+            row = self.with_previous_signer(row)
+        if row != active or config:
+            await self.set_roots([*self.rotated_out(but=row.id), row], config)
+            log.info("updated the active CA root: root=%s", row.id)
+        if self.previous_signer() is None:
+            await provider.forget_previous()
 
     def rotated_out(self, but: str) -> list[ca.CARoot]:
         """Returns all roots as inactive ones, except for the root with the ID `but`."""
@@ -279,37 +237,5 @@ class CertificateAuthority:
             await self.set_roots(kept)
 
 
-def _refuse_surplus(roots: list[ca.CARoot]) -> None:
-    """Raises `CaError` if there would be too many trusted roots, or too long ones.
-
-    Each certificate in a `RootCert` counts as a root, because agents load all of them as trusted.
-    """
-    pems = [pem for root in roots for pem in (root.root_cert, *(root.intermediate_certs or ()))]
-    certificates = sum(root.root_cert.count("-----BEGIN") for root in roots)
-    if certificates > ROOTS_MAX or sum(map(len, pems)) > ROOTS_CHARS_MAX:
-        raise CaError(
-            f"at most {ROOTS_MAX} roots with {ROOTS_CHARS_MAX} characters in all can be trusted: "
-            "a replaced root is removed after twice the LeafCertTTL, so wait or shorten that"
-        )
-
-
 def _outlived(root: ca.CARoot, before_ns: int) -> bool:
     return not root.active and 0 < root.rotated_out_ns < before_ns
-
-
-def _check_key(pem: str) -> None:
-    from proconsul.pki.certificates import CertificateError, load_key
-
-    try:
-        load_key(pem)
-    except CertificateError as error:
-        raise CaError(
-            f"error generating CA root certificate: error generating CA: {error}"
-        ) from error
-
-
-def _known_provider(name: str) -> None:
-    if name in {"vault", "aws-pca"}:
-        raise CaError(f'could not initialize provider: CA provider "{name}" is not supported yet')
-    if name != PROVIDER:
-        raise CaError(f'could not initialize provider: unknown CA provider "{name}"')

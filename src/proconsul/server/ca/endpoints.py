@@ -25,6 +25,7 @@ from proconsul.server.ca.primary import sign_with_root
 from proconsul.server.ca.secondary import SecondaryCa
 from proconsul.server.ca.signing import LeafSigner
 from proconsul.server.ca.trust import trust_mesh_roots
+from proconsul.server.ca.vault_upkeep import maintain_keys, renew_tokens, repeat
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, read
 from proconsul.server.subsystem import Subsystem, Work
@@ -165,7 +166,11 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
     return Subsystem(
         endpoints,
         prepare=prepare,
-        leader_routines={"ca-pruning": authority.prune_forever},
+        leader_routines={
+            "ca-pruning": authority.prune_forever,
+            "ca-vault-tokens": partial(repeat, authority, renew_tokens),
+            "ca-vault-keys": partial(repeat, authority, maintain_keys),
+        },
         primary_routines={"ca-handover": partial(hand_over, partial(sign_with_root, authority))},
         secondary_routines={
             "ca": secondary.follow,

@@ -17,6 +17,7 @@ from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
 from proconsul.server.ca.authority import CertificateAuthority
+from proconsul.server.ca.provider import cross_signed
 from proconsul.server.context import ServerContext
 from proconsul.server.primary.fingerprint import gather_in_order
 from proconsul.util.errors import ProconsulError
@@ -82,7 +83,7 @@ async def awaited_datacenters(
     accept_new = {name for name, roots in trusted.items() if root.id in {row.id for row in roots}}
     # Proxies outlive their servers, so silent datacenters count, too. They do not if waiting costs calls
     # elsewhere, or if an operator has since rotated the root, which cross-signs it.
-    is_urgent = accept_new - accept_old or root.intermediate_certs
+    is_urgent = accept_new - accept_old or cross_signed(root)
     silent = {name for name, roots in zip(names, responses, strict=True) if roots is None}
     return sorted((accept_old - accept_new) | (set() if is_urgent else silent))
 

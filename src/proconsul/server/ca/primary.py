@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from proconsul.domain import connect as ca
+from proconsul.domain.vault_config import VAULT
 from proconsul.server.ca.provider import CaError, CaProvider, root_row
 from proconsul.server.primary import fingerprint
 
@@ -23,7 +24,13 @@ async def ensure_root(authority: CertificateAuthority) -> None:
 
     Raises `CaError` if a datacenter that has not changed its role lacks that key.
     """
-    connect, provider = authority.context.store.connect, authority.provider()
+    connect = authority.context.store.connect
+    if authority.config and authority.config.provider == VAULT:
+        # `vault_upkeep` does the rest, because a server must be able to lead without Vault.
+        if connect.provider_state(fingerprint.ROW_ID):
+            await authority.provider().delete_state(fingerprint.ROW_ID)
+        return
+    provider = authority.provider()
     active = connect.active_root().value
     await provider.adopt_old_state(active)
     if active is None:
@@ -43,7 +50,7 @@ async def ensure_root(authority: CertificateAuthority) -> None:
     if connect.provider_state(fingerprint.ROW_ID):
         await provider.delete_state(fingerprint.ROW_ID)  # it would be stale at the next demotion
     if authority.previous_signer() is None:
-        await provider.forget_other_role()
+        await provider.forget_previous()
 
 
 async def _take_over(
@@ -88,8 +95,7 @@ async def sign_with_root(authority: CertificateAuthority, root_id: str) -> None:
         active, provider = authority.active_root(), authority.provider()
         if active.id != root_id or not provider.is_primary:
             return
-        own = await root_row(active.root_cert, provider.trust.cluster_id)
-        active = replace(active, signing_key_id=own.signing_key_id)
-        await authority.set_roots([*authority.rotated_out(but=root_id), active])
-        await provider.forget_other_role()
+        if provider.root_pem.strip() != active.root_cert.strip():
+            raise CaError("this datacenter has no key under the active root yet")
+        await authority.activate(provider, is_trusted=True)
     log.info("signing with the new CA root: root=%s", root_id)

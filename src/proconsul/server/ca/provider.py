@@ -10,8 +10,9 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
+from collections.abc import Awaitable, Callable
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Self
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -26,12 +27,17 @@ from proconsul.runtime.workers import load
 
 if TYPE_CHECKING:
     from proconsul.pki.ca import Authority, Subject
+    from proconsul.server.ca.vault_keys import VaultKeys
     from proconsul.server.context import ServerContext
 
 log = logging.getLogger("proconsul.connect.ca")
 
 PROVIDER = "consul"
+NO_PROVIDER = "internal error: CA provider is nil"
 NOT_INITIALIZED = "provider not initialized"
+
+Sign = Callable[[str], Awaitable[str]]
+"""Turns the request for an intermediate into its certificate, both in PEM."""
 
 
 class CaError(DomainError):
@@ -45,6 +51,8 @@ class CaProvider(Struct, frozen=True):
     config: AuthorityConfig
     trust: SigningId
     is_primary: bool
+    vault_keys: VaultKeys
+    """Every provider needs them, because the previous signer may be in Vault."""
 
     @property
     def id(self) -> str:
@@ -70,7 +78,35 @@ class CaProvider(Struct, frozen=True):
         state = self.state
         if state is None:
             return ""
-        return state.root_cert if self.is_primary else state.intermediate_cert
+        return state.signing_cert if self.is_primary else state.intermediate_cert
+
+    async def prepared(self) -> Self:
+        """Returns the provider, ready for use with new settings. Raises `ProconsulError`."""
+        return self
+
+    async def has_key(self) -> bool:
+        return self.state is not None
+
+    async def renewal_due_s(self) -> float:
+        """Returns the seconds until half of the signing certificate's life is over."""
+        await load("proconsul.pki.ca")
+        from proconsul.pki.certificates import facts_of
+
+        facts = facts_of(self.signing_pem)
+        half = facts.not_before + (facts.not_after - facts.not_before) / 2
+        return (half - self.now()).total_seconds()
+
+    async def active_row(self) -> ca.CARoot:
+        """Returns the row of a primary's root, with this provider's key as the signer."""
+        row = await root_row(self.root_pem, self.trust.cluster_id)
+        if (pem := self.signing_pem) == row.root_cert:
+            return row
+        from proconsul.pki.certificates import facts_of
+
+        key_id = facts_of(pem).subject_key_id
+        return replace(
+            row, name="Vault CA Primary Cert", signing_key_id=key_id, intermediate_certs=[pem]
+        )
 
     # -- keeping state ---------------------------------------------------------------------
 
@@ -126,29 +162,55 @@ class CaProvider(Struct, frozen=True):
         name = authority_common_name(compact_id(), self.trust.cluster_id, primary=True)
         return key_pem, x509.create_root(self.trust, name, key, serial, now)
 
-    async def save(self, state: ca.CAConsulProviderState) -> None:
-        request = ca.CARequest(
-            op=ca.CA_SET_PROVIDER_STATE, datacenter=self.context.datacenter, provider_state=state
+    async def new_intermediate(self, root_pem: str, sign: Sign) -> ca.CAConsulProviderState:
+        """Creates a key and has it certified. The caller saves the state. Raises `ProconsulError`."""
+        key_pem, request = await asyncio.to_thread(self._request)
+        pem = await self.certified(request, root_pem, sign)
+        return ca.CAConsulProviderState(
+            id=self.id, private_key=key_pem, root_cert=root_pem, intermediate_cert=pem
         )
-        await self.context.apply(MessageType.CONNECT_CA, request)
+
+    def _request(self) -> tuple[str, str]:
+        from proconsul.pki.ca import authority_request
+        from proconsul.pki.certificates import key_pem_of
+        from proconsul.pki.mesh_keys import compact_id, generate
+
+        key = generate(self.config.private_key_type, self.config.private_key_bits)
+        name = authority_common_name(compact_id(), self.trust.cluster_id, primary=False)
+        return key_pem_of(key), authority_request(self.trust, name, key)
+
+    async def certified(self, request: str, root_pem: str, sign: Sign) -> str:
+        """Returns the verified certificate for the request of an intermediate."""
+        from proconsul.pki.certificates import check_intermediate
+
+        pem = await sign(request)
+        await asyncio.to_thread(check_intermediate, pem, root_pem, request, self.trust, self.now())
+        return pem
+
+    async def save(self, state: ca.CAConsulProviderState) -> None:
+        await self._write(ca.CA_SET_PROVIDER_STATE, state)
 
     async def forget(self) -> None:
         """Deletes the key and the certificates."""
         await self.delete_state(self.id)
 
-    async def forget_other_role(self) -> None:
-        """Deletes the keys of intermediates in a primary, and those of roots in a secondary."""
-        for state in self.context.store.connect.signing_states():
-            if state.id != self.id and bool(state.intermediate_cert) == self.is_primary:
+    async def forget_previous(self) -> None:
+        """Deletes the keys of the other role, and those that a change from or to Vault has replaced."""
+        states = self.context.store.connect.signing_states()
+        has_vault = any(state.in_vault for state in states)
+        for state in states:
+            if state.id != self.id and (has_vault or state.is_delegated == self.is_primary):
                 await self.delete_state(state.id)
 
     async def delete_state(self, state_id: str) -> None:
-        request = ca.CARequest(
-            op=ca.CA_DELETE_PROVIDER_STATE,
-            datacenter=self.context.datacenter,
-            provider_state=ca.CAConsulProviderState(id=state_id),
-        )
+        await self._write(ca.CA_DELETE_PROVIDER_STATE, ca.CAConsulProviderState(id=state_id))
+
+    async def _write(self, op: str, state: ca.CAConsulProviderState) -> None:
+        replaced = self.context.store.connect.provider_state(state.id)
+        request = ca.CARequest(op=op, datacenter=self.context.datacenter, provider_state=state)
         await self.context.apply(MessageType.CONNECT_CA, request)
+        if replaced is not None and replaced.in_vault:
+            self.vault_keys.retired.append(replaced.private_key)
 
     async def next_serial(self) -> int:
         request = ca.CARequest(
@@ -164,6 +226,9 @@ class CaProvider(Struct, frozen=True):
         """Returns a leaf certificate (PEM) that the key in `state` signs. Raises `SigningRequestError`."""
         from proconsul.pki.ca import Authority, sign_leaf
 
+        if state.in_vault:
+            ttl_ns = self.config.leaf_ttl_ns
+            return await self.vault_keys.sign_leaf(request_pem, subject, state, ttl_ns)
         signer = Authority(state.signing_cert, state.private_key)
         serial, now = await self.next_serial(), self.now()
         valid = timedelta(microseconds=self.config.leaf_ttl_ns // 1000)
@@ -202,6 +267,16 @@ class CaProvider(Struct, frozen=True):
         from proconsul.pki.certificates import utc
 
         return utc(self.context.unix_ns())
+
+
+def cross_signed(root: ca.CARoot) -> list[str]:
+    """Returns the root's copies that earlier roots have signed, without any datacenter's intermediate."""
+    if not root.intermediate_certs:
+        return []
+    from proconsul.pki.certificates import facts_of
+
+    key_id = facts_of(root.root_cert).subject_key_id
+    return [pem for pem in root.intermediate_certs if facts_of(pem).subject_key_id == key_id]
 
 
 async def root_row(pem: str, cluster_id: str) -> ca.CARoot:

@@ -10,19 +10,18 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from dataclasses import dataclass, field
-from datetime import datetime
 
 from msgspec.structs import replace
 
 from proconsul.domain import connect as ca
 from proconsul.domain.federation import raw_time
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.domain.spiffe import SigningId, authority_common_name
+from proconsul.domain.spiffe import SigningId
 from proconsul.federation.replicator import RateLimits, Replicator, RoundProgress
 from proconsul.rpc import methods
 from proconsul.server.ca.authority import CertificateAuthority
-from proconsul.server.ca.provider import CaError, CaProvider
+from proconsul.server.ca.provider import CaError, CaProvider, cross_signed
+from proconsul.server.ca.vault_client import VaultError
 from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.connect.ca")
@@ -30,15 +29,6 @@ log = logging.getLogger("proconsul.connect.ca")
 RATE_LIMITS = RateLimits(rounds_per_s=1.0, rounds_burst=10)
 RENEWAL_LOOK_S = 3600.0
 RENEWAL_RETRY_S = 60.0
-
-
-@dataclass(frozen=True, slots=True)
-class _Intermediate:
-    """An intermediate that was just signed and is not stored yet."""
-
-    certificate_pem: str
-    key_pem: str = field(repr=False)
-    key_id: str
 
 
 class SecondaryCa:
@@ -110,12 +100,12 @@ class SecondaryCa:
             provider = authority.provider()
             if not provider.signing_pem or authority.previous_signer():
                 return RENEWAL_LOOK_S
-            half = await asyncio.to_thread(_half_life, provider.signing_pem)
-            left_s = (half - provider.now()).total_seconds()
-            if left_s > 0:
+            left_s = await provider.renewal_due_s()
+            if left_s > 0 and await provider.has_key():
                 return min(left_s, RENEWAL_LOOK_S)
             root = authority.active_root()
-            await self._keep(provider, root, await self._signed(provider, root.root_cert), None)
+            signed = await provider.new_intermediate(root.root_cert, self._sign)
+            await self._keep(provider, root, signed, None)
         log.info("received new intermediate certificate from primary datacenter")
         return 1.0
 
@@ -139,7 +129,7 @@ class SecondaryCa:
             if not self._needs_intermediate(provider, active, known):
                 await self._config(cluster_id)
                 await self._trust(response, None, None)
-                await provider.forget_other_role()
+                await provider.forget_previous()
                 return
             if (
                 signer
@@ -150,15 +140,17 @@ class SecondaryCa:
                 await self._trust(response, active, known)
                 return
             try:
-                signed = await self._signed(provider, active.root_cert)
+                signed = await provider.new_intermediate(active.root_cert, self._sign)
             except (ProconsulError, TimeoutError) as error:
                 await self._trust(response, active, known)  # noqa: ASYNC120 - cancellation may replace it
+                if isinstance(error, VaultError):
+                    raise
                 raise CaError(
                     f"Primary datacenter refused to sign our intermediate CA certificate: {error}"
                 ) from error
             await self._config(cluster_id)
             await self._keep(provider, active, signed, response)
-            await provider.forget_other_role()
+            await provider.forget_previous()
         self._authority.reconfigured.fire()
         log.info("received new intermediate certificate from primary datacenter")
 
@@ -184,46 +176,31 @@ class SecondaryCa:
             return True
         return own not in {pem.strip() for pem in known.intermediate_certs or ()}
 
-    async def _signed(self, provider: CaProvider, root_pem: str) -> _Intermediate:
-        """Creates a key, and gets a certificate for it from the primary."""
-        key_pem, request = await asyncio.to_thread(_request, provider)
+    async def _sign(self, request: str) -> str:
         token = self._context.config.replication_token()
-        pem = await self._context.call_datacenter(
+        return await self._context.call_datacenter(
             methods.CONNECT_CA_SIGN_INTERMEDIATE,
             self._primary,
             ca.CASignRequest(datacenter=self._primary, csr=request, token=token),
         )
 
-        def check() -> str:
-            from proconsul.pki.certificates import check_intermediate
-
-            facts = check_intermediate(pem, root_pem, key_pem, provider.trust, provider.now())
-            return facts.subject_key_id
-
-        return _Intermediate(pem, key_pem, await asyncio.to_thread(check))
-
     async def _keep(
         self,
         provider: CaProvider,
         root: ca.CARoot,
-        signed: _Intermediate,
+        signed: ca.CAConsulProviderState,
         response: ca.IndexedCARoots | None,
     ) -> None:
         """Signs with this intermediate from now on."""
+        from proconsul.pki.certificates import facts_of
+
         before = provider.signing_pem.strip()
-        await provider.save(
-            ca.CAConsulProviderState(
-                id=provider.id,
-                private_key=signed.key_pem,
-                root_cert=root.root_cert,
-                intermediate_cert=signed.certificate_pem,
-            )
-        )
+        await provider.save(signed)
         others = [pem for pem in root.intermediate_certs or () if pem.strip() != before]
         row = replace(
             root,
-            intermediate_certs=[*others, signed.certificate_pem],
-            signing_key_id=signed.key_id,
+            intermediate_certs=[*others, signed.intermediate_cert],
+            signing_key_id=facts_of(signed.intermediate_cert).subject_key_id,
             active=True,
         )
         rows = [*self._authority.rotated_out(but=root.id), *self._retired(response), row]
@@ -269,7 +246,7 @@ class SecondaryCa:
 def _active(response: ca.IndexedCARoots) -> ca.CARoot:
     for root in response.roots or ():
         if root.active and root.id == response.active_root_id:
-            return root
+            return replace(root, intermediate_certs=cross_signed(root) or None)
     raise CaError("primary datacenter does not have an active root CA for Connect")
 
 
@@ -279,21 +256,3 @@ def _chains_to(root: ca.CARoot, signer: ca.CAConsulProviderState) -> bool:
 
     issuers = {facts_of(pem).authority_key_id for pem in root.intermediate_certs or ()}
     return bool(signer.root_in([root])) or facts_of(signer.root_cert).subject_key_id in issuers
-
-
-def _request(provider: CaProvider) -> tuple[str, str]:
-    from proconsul.pki.ca import authority_request
-    from proconsul.pki.certificates import key_pem_of
-    from proconsul.pki.mesh_keys import compact_id, generate
-
-    config, trust = provider.config, provider.trust
-    key = generate(config.private_key_type, config.private_key_bits)
-    name = authority_common_name(compact_id(), trust.cluster_id, primary=False)
-    return key_pem_of(key), authority_request(trust, name, key)
-
-
-def _half_life(pem: str) -> datetime:
-    from proconsul.pki.certificates import facts_of
-
-    facts = facts_of(pem)
-    return facts.not_before + (facts.not_after - facts.not_before) / 2

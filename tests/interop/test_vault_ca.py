@@ -1,0 +1,53 @@
+"""Real Vault as the mesh's CA, through a client agent with TLS and default deny."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+from acl_support import call, call_json
+from agent_support import until
+from login_support import secure_client
+from mesh_ca_support import accepted
+from vault_support import Vault
+
+pytestmark = pytest.mark.peer
+
+CONFIG, LEAF = "/v1/connect/ca/configuration", "/v1/agent/connect/ca/leaf/"
+
+
+def test_the_root_moves_to_vault_and_back(tmp_path: Path) -> None:
+    with Vault(tmp_path / "vault").running() as vault, secure_client(tmp_path) as agent:
+
+        def root() -> str:
+            roots = call_json(agent, "GET", "/v1/connect/ca/roots")["Roots"]
+            return str(next(row["RootCert"] for row in roots if row["Active"]))
+
+        def rotate(provider: str, config: dict[str, Any]) -> None:
+            before = root()
+            call_json(agent, "PUT", CONFIG, {"Provider": provider, "Config": config})
+            leaf = call_json(agent, "GET", f"{LEAF}under_{provider}")
+            assert root() != before
+            assert accepted(leaf, before)
+            assert accepted(leaf, root())
+
+        config = vault.ca_config("root", "dc1", approle=True)
+        stealing = {"type": "approle", "params": {"role_id_file_path": "/etc/passwd"}}
+        for wrong, message in (
+            ({"tls_server_name": "other"}, "certificate verify failed"),
+            ({"intermediate_pki_path": "other"}, "permission denied"),
+            ({"auth_method": stealing}, "may not be read"),
+            ({"auth_method": {"type": "aws"}}, '"aws" is not supported'),
+        ):
+            assert (
+                message
+                in call(agent, "PUT", CONFIG, {"Provider": "vault", "Config": config | wrong})[2]
+            )
+        rotate("vault", config)
+        assert root().strip() == vault.call("root/cert/ca")["data"]["certificate"].strip()
+        with vault.sealed():
+            assert "Vault is sealed" in call(agent, "GET", f"{LEAF}late")[2]
+        vault.call("sys/leases/revoke-prefix/auth/root-dc1", sync=True)
+        assert accepted(until(lambda: call_json(agent, "GET", f"{LEAF}late")), root())
+        rotate("consul", {})
