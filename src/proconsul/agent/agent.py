@@ -122,7 +122,9 @@ class Agent:
             self._clock,
             self.access.try_authorizer,
         )
-        self.configured = ConfiguredDefinitions(self.registrations, self.local)
+        self.configured = ConfiguredDefinitions(
+            self.registrations, self.local, lambda: self.tokens.registration
+        )
         self.guarded = GuardedRegistrations(
             settings.identity,
             self.registrations,
@@ -310,10 +312,10 @@ class Agent:
         kind = KIND_BY_URL.get(name)
         if kind is None:
             return False
-        if await self.tokens.replace(kind, token) and kind in (
-            AgentTokenKind.DEFAULT,
-            AgentTokenKind.AGENT,
-        ):
+        changed = await self.tokens.replace(kind, token)
+        if changed and kind is AgentTokenKind.REGISTRATION:
+            await self.registrations.in_order(self.configured.apply_token)
+        if changed and kind in (AgentTokenKind.DEFAULT, AgentTokenKind.AGENT):
             self.anti_entropy.trigger_full()
         log.info("Updated agent's ACL token: token=%s", name)
         return True

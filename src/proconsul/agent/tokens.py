@@ -37,18 +37,19 @@ class AgentTokenKind(Enum):
     """Gives access to this agent's endpoints when no server can be reached. Servers do not know it."""
     REPLICATION = "replication"
     """For servers of a secondary datacenter, which copy data from the primary."""
+    DNS = "dns"
+    """For DNS questions."""
+    REGISTRATION = "config_file_service_registration"
+    """For the services and checks in configuration files that have no token of their own."""
 
 
-KIND_BY_URL = {
-    name: kind
-    for kind, legacy in (
-        (AgentTokenKind.DEFAULT, "acl_token"),
-        (AgentTokenKind.AGENT, "acl_agent_token"),
-        (AgentTokenKind.AGENT_MASTER, "acl_agent_master_token"),
-        (AgentTokenKind.REPLICATION, "acl_replication_token"),
-    )
-    for name in (kind.value, legacy)
-} | {"agent_recovery": AgentTokenKind.AGENT_MASTER}
+KIND_BY_URL = {kind.value: kind for kind in AgentTokenKind} | {
+    "acl_token": AgentTokenKind.DEFAULT,
+    "acl_agent_token": AgentTokenKind.AGENT,
+    "acl_agent_master_token": AgentTokenKind.AGENT_MASTER,
+    "acl_replication_token": AgentTokenKind.REPLICATION,
+    "agent_recovery": AgentTokenKind.AGENT_MASTER,
+}
 """Includes the names of Consul before 1.4, and one of Consul 1.11."""
 
 
@@ -62,7 +63,7 @@ class _Held(NamedTuple):
 
 
 class AgentTokens:
-    """The four tokens as of now."""
+    """The tokens as of now."""
 
     def __init__(self, directory: Path | None = None) -> None:
         """`directory` is the data directory if tokens are to be kept there."""
@@ -85,6 +86,16 @@ class AgentTokens:
     def replication(self) -> str:
         """For what a secondary datacenter copies from the primary."""
         return self._held[AgentTokenKind.REPLICATION].token
+
+    @property
+    def dns(self) -> str:
+        """For DNS questions: the default token if there is no other."""
+        return self._held[AgentTokenKind.DNS].token or self.default
+
+    @property
+    def registration(self) -> str:
+        """For the definitions in configuration files."""
+        return self._held[AgentTokenKind.REGISTRATION].token
 
     def is_agent_master(self, token: str) -> bool:
         """Whether it is the agent's master token. Always False for an empty token."""

@@ -189,8 +189,7 @@ class _Process:
         if self._config.addresses.dns:
             from proconsul.app.dns import start_dns
 
-            token = lambda: self._config.acl.tokens.dns or self._tokens.default  # noqa: E731
-            self._dns = await start_dns(agent, self._config, token)
+            self._dns = await start_dns(agent, self._config, lambda: self._tokens.dns)
 
     async def _serve_http(self, agent: Agent) -> bool:
         """Joins, and opens the port when the agent is ready. False if it has to stop first."""

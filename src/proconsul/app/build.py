@@ -100,6 +100,8 @@ def agent_tokens(config: AgentConfig) -> dict[AgentTokenKind, str]:
         AgentTokenKind.AGENT: tokens.agent,
         AgentTokenKind.AGENT_MASTER: tokens.agent_master,
         AgentTokenKind.REPLICATION: tokens.replication,
+        AgentTokenKind.DNS: tokens.dns,
+        AgentTokenKind.REGISTRATION: tokens.registration,
     }
 
 

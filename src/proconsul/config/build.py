@@ -106,8 +106,6 @@ class Builder:
                 "BootstrapExpect is set to 1; this is the same as Bootstrap mode."
             )
             bootstrap, expect = True, 0
-        token = get("acl.tokens.config_file_service_registration", "")
-        registration = {"token": token} if token else {}
         primary = get("primary_datacenter", "") or get("acl_datacenter", "")
         ui_dir = self._either("ui_config.dir", "ui_dir")
         ui_path = self._either("ui_config.content_path", "ui_content_path") or "ui"
@@ -159,12 +157,9 @@ class Builder:
             log=self._logging(),
             cache=section(model.CacheSection, get("cache", {}).get),
             checks=self._checks(),
-            service_definitions=tuple(
-                self._service({**registration, **tree}) for tree in get("services", ())
-            ),
+            service_definitions=tuple(self._service(tree) for tree in get("services", ())),
             check_definitions=tuple(
-                check_body({**registration, **tree}, self._m.origin("checks"))
-                for tree in get("checks", ())
+                check_body(tree, self._m.origin("checks")) for tree in get("checks", ())
             ),
             config_entries=bootstrap_entries(
                 get("config_entries.bootstrap", ()),
@@ -359,6 +354,7 @@ class Builder:
                 ),
                 replication=either("acl.tokens.replication", "acl_replication_token"),
                 dns=get("acl.tokens.dns", ""),
+                registration=get("acl.tokens.config_file_service_registration", ""),
             ),
         )
 

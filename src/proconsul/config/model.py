@@ -208,7 +208,7 @@ class Limits(Section, frozen=True):
 
 class AclTokens(Section, frozen=True):
     hidden: ClassVar = frozenset(
-        ["default", "agent", "agent_master", "master", "replication", "dns"]
+        ["default", "agent", "agent_master", "master", "replication", "dns", "registration"]
     )
     default: str
     agent: str
@@ -217,6 +217,8 @@ class AclTokens(Section, frozen=True):
     replication: str
     dns: str
     """The token for DNS questions. If it is empty, the default token is used."""
+    registration: str
+    """`config_file_service_registration`."""
 
 
 class Acl(Section, frozen=True):

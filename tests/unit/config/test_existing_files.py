@@ -205,7 +205,8 @@ def test_services_of_files_are_registered_with_their_own_token_or_that_for_files
         """acl { tokens { config_file_service_registration = "f" } }
            services = [{ name = "a" }, { name = "b", token = "own" }]"""
     ).config
-    assert [body["Token"] for body in config.service_definitions] == ["f", "own"]
+    assert [body.get("Token", "") for body in config.service_definitions] == ["", "own"]
+    assert config.acl.tokens.registration == "f"
 
 
 @pytest.fixture

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+
+from msgspec.structs import replace
 
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.services.definitions import service_id_of
@@ -14,7 +16,12 @@ from proconsul.runtime.scheduler import checkpoint
 class ConfiguredDefinitions:
     """Remembers what the files defined last, so that a reload can remove what they no longer define."""
 
-    def __init__(self, registrations: Registrations, state: LocalState) -> None:
+    def __init__(
+        self, registrations: Registrations, state: LocalState, token: Callable[[], str] = str
+    ) -> None:
+        """`token` returns the token for definitions that have none."""
+        self._token = token
+        self._given: tuple[Sequence[ServiceDefinition], Sequence[CheckDefinition]] = ((), ())
         self._registrations, self._state = registrations, state
         self._services: set[str] = set()
         """IDs."""
@@ -25,7 +32,12 @@ class ConfiguredDefinitions:
         self, services: Sequence[ServiceDefinition], checks: Sequence[CheckDefinition]
     ) -> None:
         """Register these, and remove what only the last call registered. Raises `ProconsulError`."""
-        services = await self._with_sidecars(services)
+        given, token = (services, checks), self._token()
+        checks = [replace(check, token=check.token or token) for check in checks]
+        services = await self._with_sidecars(
+            [replace(service, token=service.token or token) for service in services]
+        )
+        self._given = given
         service_ids = {service_id_of(service) for service in services}
         check_ids = {check.check_id or check.name for check in checks}
         for service_id in self._services - service_ids:
@@ -42,6 +54,10 @@ class ConfiguredDefinitions:
         for check in checks:
             self._registrations.add_check(check, local=True)
             await checkpoint()
+
+    async def apply_token(self) -> None:
+        """Registers the same definitions with the current token. Raises `ProconsulError`."""
+        await self.apply(*self._given)
 
     async def _with_sidecars(
         self, services: Sequence[ServiceDefinition]

@@ -16,6 +16,8 @@ _KINDS = {
     "master": "agent_master",
     "recovery": "agent_master",
     "replication": "replication",
+    "dns": "dns",
+    "config_file_service_registration": "config_file_service_registration",
 }
 
 

@@ -36,6 +36,9 @@ Usage: proconsul acl set-agent-token [options] TYPE TOKEN
                  a token. `master` is its old name.
     replication  On the servers of a secondary datacenter, for copying ACLs, config
                  entries and intentions from the primary.
+    dns          For DNS questions, in place of the default token.
+    config_file_service_registration
+                 For services and checks in configuration files that have no token.
 
       $ proconsul acl set-agent-token agent 0bc6bc46-f25e-4262-b2d9-ffbe1d96be6f
       $ proconsul acl set-agent-token default @default.token
