@@ -7,6 +7,7 @@ SIGHUP reloads, SIGINT and SIGTERM end (gracefully where so configured), a secon
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
 import os
 import signal
@@ -78,6 +79,11 @@ def run(config: AgentConfig, warnings: Sequence[str] = ()) -> int:
         allow_open_files(AGENT_FILES)
         # gRPC's fork handlers sometimes crash a watch handler or a script check before its `exec`.
         os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
+        if config.auto_config.enabled:
+            from proconsul.app.auto_config import configured
+
+            gc.enable()  # the wait for a server has no limit
+            config = uvloop.run(configured(config))
         return uvloop.run(_Process(config).run())
     except (ProconsulError, OSError) as error:
         log.error("Error starting agent: %s", error)

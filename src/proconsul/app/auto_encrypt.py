@@ -12,6 +12,7 @@ from proconsul.agent.agent import Agent
 from proconsul.agent.mesh.auto_encrypt import AutoEncrypt, AutoEncryptSettings
 from proconsul.app import build
 from proconsul.cluster.retry_join import Resolver
+from proconsul.config.auto_config import received
 from proconsul.config.model import AgentConfig
 from proconsul.net.dns_exchange import DnsError, lookup_host
 from proconsul.rpc.insecure import InsecureCaller
@@ -32,6 +33,10 @@ class ServerFinder:
         known = self._agent.core.router.servers(config.datacenter)
         if known:
             return [server.address for server in known]
+        if config.auto_config.enabled:
+            from proconsul.app.auto_config import server_addresses
+
+            return await server_addresses(config)
         join = config.join_lan
         entries = list(join.retry_join)
         if any("provider=" in entry for entry in entries):
@@ -59,11 +64,14 @@ def create(config: AgentConfig, agent: Agent, resolver: Callable[[], Resolver]) 
     """The agent's AutoEncrypt."""
     tls = agent.core.tls
     assert tls is not None, "a client with auto_encrypt.tls has contexts"
+    # Servers sign only for the token from auto_config, also if the operator has set another agent token.
+    issued = received(config.data_dir).tree if config.auto_config.enabled else {}
+    issued_token = issued.get("acl", {}).get("tokens", {}).get("agent")
     settings = AutoEncryptSettings(
         identity=build.identity(config),
         dns_names=config.auto_encrypt.dns_san,
         addresses=config.auto_encrypt.ip_san,
-        token=lambda: agent.tokens.agent,
+        token=lambda: issued_token or agent.tokens.agent,
         servers=ServerFinder(config, agent, resolver),
     )
     if not tls.config.has_ca:

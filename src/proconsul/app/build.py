@@ -149,6 +149,7 @@ def server_config(config: AgentConfig, replication_token: Callable[[], str]) -> 
         ca_provider=config.connect.ca_provider,
         ca_config=config.connect.ca_config,
         auto_encrypt=config.auto_encrypt.allow_tls,
+        auto_config=config.auto_config.rules,
         agent_ca=config.agent_ca.enabled,
         agent_cert_ttl_s=config.agent_ca.cert_ttl_s,
         mesh_gateway_federation=config.federates_through_gateways,

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 from msgspec import NODEFAULT
 from msgspec.structs import replace
 
-from proconsul.config import agent_ca, auto_encrypt, model, sockaddr, tls
+from proconsul.config import agent_ca, auto_config, auto_encrypt, model, sockaddr, tls
 from proconsul.config.addresses import AddressBuilder
 from proconsul.config.decode import Tree
 from proconsul.config.defaults import (
@@ -142,6 +142,7 @@ class Builder:
             tls_https=tls_https,
             encrypt=self._encryption(),
             connect=self._connect(),
+            auto_config=auto_config.build(self._m, self._warnings),
             auto_encrypt=automatic,
             agent_ca=section(model.AgentCaSection, get("agent_ca", {}).get),
             limits=self._limits(),

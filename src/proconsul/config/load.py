@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from proconsul.config import goflags, sockaddr
+from proconsul.config import auto_config, goflags, sockaddr
 from proconsul.config.agent_flags import agent_flags, flag_sources
 from proconsul.config.build import Builder
 from proconsul.config.defaults import default_source, dev_source
@@ -68,6 +68,8 @@ def load_config(
         ),
     ]
     merged = merge(sources)
+    if implied := auto_config.implied_sources(merged):
+        merged = merge([sources[0], *implied, *sources[1:]])
     check_supported(merged, warnings)
     builder = Builder(merged, warnings, dev_mode=dev, interfaces=interfaces, hostname=hostname)
     config = replace(builder.build(), argv=parsed.argv)

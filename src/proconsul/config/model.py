@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from ipaddress import IPv4Address, IPv6Address
 from typing import Any, ClassVar
 
+from proconsul.domain.auto_config import IntroRules
 from proconsul.util import defaults
 from proconsul.util.address import Address
 from proconsul.util.section import Section
@@ -133,6 +134,18 @@ class AutoEncryptSection(Section, frozen=True):
     allow_tls: bool = False
     dns_san: tuple[str, ...] = ()
     ip_san: tuple[IPv4Address | IPv6Address, ...] = ()
+
+
+class AutoConfigSection(Section, frozen=True):
+    """Clients with `enabled` get their settings from servers with `rules`."""
+
+    hidden: ClassVar = frozenset(["intro_token"])
+
+    enabled: bool
+    intro_token: str
+    intro_token_file: str
+    server_addresses: tuple[str, ...]
+    rules: IntroRules | None
 
 
 class Connect(Section, frozen=True):
@@ -396,6 +409,7 @@ class AgentConfig(Section, frozen=True, kw_only=True):
     """TLS for the HTTPS and gRPC ports. Unless they have their own settings, they use the same files."""
     encrypt: Encryption
     connect: Connect
+    auto_config: AutoConfigSection
     auto_encrypt: AutoEncryptSection
     agent_ca: AgentCaSection
     limits: Limits

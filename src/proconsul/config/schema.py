@@ -310,7 +310,23 @@ ROOT: dict[str, Spec] = {
     "watches": ValueKind.MAPS,
     "segments": ValueKind.MAPS,
     "audit": ValueKind.MAP,
-    "auto_config": ValueKind.MAP,
+    "auto_config": {
+        "enabled": _B,
+        **_keys(_S, "intro_token intro_token_file"),
+        **_keys(_L, "server_addresses dns_sans ip_sans"),
+        "authorization": {
+            "enabled": _B,
+            "static": {
+                "allow_reuse": _B,
+                **_keys(_S, "bound_issuer jwks_url jwks_ca_cert"),
+                **_keys(_S, "oidc_discovery_url oidc_discovery_ca_cert"),
+                **_keys(_L, "bound_audiences claim_assertions"),
+                **_keys(_L, "jwt_supported_algs jwt_validation_pub_keys"),
+                **_keys(_D, "expiration_leeway not_before_leeway clock_skew_leeway"),
+                **_keys(ValueKind.STR_MAP, "claim_mappings list_claim_mappings"),
+            },
+        },
+    },
     "snapshot_agent": ValueKind.MAP,
     "config_entries": {"bootstrap": ValueKind.MAPS},
 }

@@ -12,7 +12,7 @@ import re
 import resource
 from collections.abc import Iterable
 
-from proconsul.config import agent_ca, auto_encrypt, tls
+from proconsul.config import agent_ca, auto_config, auto_encrypt, tls
 from proconsul.config.merge import Merged
 from proconsul.config.model import AgentConfig, ListenAddress
 from proconsul.config.providers import check_providers
@@ -164,6 +164,7 @@ class _Rules:
             self.warn(f"bootstrap_expect > 0: expecting {expect} servers")
 
     def tls(self) -> None:
+        auto_config.check(self.c, self.refuse)
         agent_ca.check(self.c, self._m, self.refuse)
         auto_encrypt.check(self.c, self.refuse)
         self._warnings.extend(auto_encrypt.warnings(self.c))

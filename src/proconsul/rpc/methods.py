@@ -28,6 +28,7 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.enforce import ACLAuthorizationResponse, RemoteACLAuthorizationRequest
 from proconsul.domain.acl.legacy import ACL
+from proconsul.domain.auto_config import AutoConfigRequest, ClientSettings
 from proconsul.domain.base import GoStruct
 from proconsul.domain.config_entries import messages as ce
 from proconsul.domain.discovery_chain import types as dc
@@ -253,6 +254,8 @@ CONNECT_CA_CONFIGURATION_SET = _write("ConnectCA.ConfigurationSet", ca.CARequest
 CONNECT_CA_SIGN = _write("ConnectCA.Sign", ca.CASignRequest, ca.IssuedCert)
 CONNECT_CA_SIGN_INTERMEDIATE = _write("ConnectCA.SignIntermediate", ca.CASignRequest, str)
 # Consul forwards it over an insecure connection. Here the server itself asks the leader to sign.
+AUTO_CONFIG_ENROL = _write("AutoConfig.Enrol", AutoConfigRequest, ClientSettings)
+AUTO_CONFIG_REQUEST = _write("AutoConfig.Request", AutoConfigRequest, ClientSettings, _HERE)
 AUTO_ENCRYPT_SIGN = _write("AutoEncrypt.Sign", ca.CASignRequest, ca.SignedResponse, _HERE)
 CATALOG_GATEWAY_SERVICES = Method(
     "Catalog.GatewayServices", o.ServiceSpecificRequest, gw.IndexedGatewayServices

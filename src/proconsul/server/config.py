@@ -11,6 +11,7 @@ from msgspec import field
 from proconsul.acl.settings import AclSettings
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.pools import GossipSettings
+from proconsul.domain.auto_config import IntroRules
 from proconsul.domain.operator import DEFAULT_AUTOPILOT, AutopilotConfig
 from proconsul.net.tls_config import TlsConfig
 from proconsul.raft.core.types import Config as RaftConfig
@@ -59,6 +60,8 @@ class ServerConfig(Section, frozen=True):
     """`connect.ca_config`: the first settings of a new mesh CA."""
     auto_encrypt: bool = False
     """`auto_encrypt.allow_tls`: clients may get their certificates from the mesh CA."""
+    auto_config: IntroRules | None = None
+    """If set, clients may get their settings and certificates with a JWT."""
     agent_ca: bool = False
     """`agent_ca.enabled`: the servers sign the certificates of agents. It needs `data_dir`."""
     agent_cert_ttl_s: float = defaults.AGENT_CERT_TTL_S

@@ -48,7 +48,7 @@ class ServerPort:
             identity.domain,
             config.rpc_handshake_s,
             config.rpc_max_conns_per_client,
-            insecure_tls=config.auto_encrypt or config.agent_ca,
+            insecure_tls=config.auto_encrypt or config.agent_ca or bool(config.auto_config),
             servers_have_names=config.mesh_gateway_federation,
             value_bytes_max=config.value_bytes_max,
         )

@@ -43,6 +43,8 @@ ELSEWHERE = {
     "AgentCA.Status",
     "AgentCA.Trust",
     "ACL.Bootstrap",
+    "AutoConfig.Enrol",
+    "AutoConfig.Request",
     "Enrolment.Roots",
     "Enrolment.Site",
     "Invitation.Create",

@@ -132,7 +132,7 @@ def test_all_invalid_keys_are_named_together() -> None:
         )
     assert "Invalid too: acl.tokens.mastr, service[0].check.tll, b" in str(caught.value)
     with pytest.raises(SettingError, match="Not supported either: "):
-        hcl('segment = "a" auto_config { enabled = true }')
+        hcl('segment = "a" partition = "b"')
 
 
 REFUSED = [

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from proconsul.domain import connect as ca
 from proconsul.domain import options as o
+from proconsul.domain.auto_config import TOKEN_DESCRIPTION
 from proconsul.domain.errors import CONNECT_DISABLED
 from proconsul.domain.spiffe import SpiffeServiceId
 from proconsul.net.tls_config import TlsContexts
@@ -121,7 +122,11 @@ class AutoEncryptEndpoints:
         if not config.connect_enabled:
             raise RequestError(CONNECT_DISABLED)
         if not config.auto_encrypt:
-            raise RequestError(AUTO_ENCRYPT_OFF)
+            if not config.auto_config:
+                raise RequestError(AUTO_ENCRYPT_OFF)
+            token = context.store.acl.token_by_secret(request.token).value
+            if token is None or not token.description.startswith(TOKEN_DESCRIPTION):
+                raise RequestError(f"{AUTO_ENCRYPT_OFF} without a token from auto_config")
         if request.datacenter not in ("", context.datacenter):
             raise RequestError("insecure dialing prohibited between datacenters")
         roots = await context.call(
@@ -161,7 +166,7 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
             await authority.initialize_primary()
 
     loops: dict[str, Work] = {}
-    if context.config.auto_encrypt and tls is not None:
+    if (context.config.auto_encrypt or context.config.auto_config) and tls is not None:
         loops["auto-encrypt"] = partial(trust_mesh_roots, context.store, tls)
     return Subsystem(
         endpoints,

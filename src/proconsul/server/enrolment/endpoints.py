@@ -1,4 +1,4 @@
-"""`Invitation.*` and `Enrolment.*`, which Consul does not have."""
+"""`Invitation.*`, `Enrolment.*` and two calls for `auto_config`, which Consul does not have."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from proconsul.domain import invitations as inv
+from proconsul.domain.auto_config import AutoConfigRequest, ClientSettings
 from proconsul.domain.enrolment import Enrolment, EnrolmentRefusedError, Site, SiteRequest
 from proconsul.domain.errors import DomainError
 from proconsul.domain.options import DCSpecificRequest
@@ -34,6 +35,28 @@ class _Endpoints:
         self._lock = asyncio.Lock()
         """Serialises enrolments, since machines with different invitations may compete for a name."""
         self._refusals = Throttle()
+        self._auto_config = None
+        if rules := context.config.auto_config:
+            from proconsul.server.enrolment.auto_config import (
+                AutoConfig,
+            )  # it loads the JOSE library
+
+            self._auto_config = AutoConfig(context, sites, rules)
+
+    async def request_settings(self, request: AutoConfigRequest, _call: Call) -> ClientSettings:
+        """Passes the request of a client without a certificate to the leader, never to another datacenter."""
+        if request.datacenter != self._context.datacenter:
+            raise DomainError(
+                f"this server is in {self._context.datacenter}: correct the setting datacenter"
+            )
+        return await self._context.call(methods.AUTO_CONFIG_ENROL, request)
+
+    async def enrol_client(self, request: AutoConfigRequest, _call: Call) -> ClientSettings:
+        if self._auto_config is None:
+            raise DomainError(
+                "Auto Config is disabled: set auto_config.authorization on all servers"
+            )
+        return await self._auto_config.enrol(request)
 
     async def roots(self, _request: methods.Empty, _call: Call) -> str:
         """Returns this server's own trust bundle, which it has even before its datacenter has a leader."""
@@ -127,6 +150,15 @@ def enrolment(
     handlers = _Endpoints(context, Sites(context, lan, router), tls)
     return Subsystem(
         [
+            Endpoint(
+                methods.AUTO_CONFIG_ENROL, Cost.SIGNING, handlers.enrol_client, needs_token=False
+            ),
+            Endpoint(
+                methods.AUTO_CONFIG_REQUEST,
+                Cost.SIGNING,
+                handlers.request_settings,
+                needs_token=False,
+            ),
             Endpoint(methods.ENROLMENT_ROOTS, Cost.POINT, handlers.roots, needs_token=False),
             Endpoint(methods.ENROLMENT_SITE, Cost.ROWS, handlers.site),
             Endpoint(methods.INVITATION_CREATE, Cost.WRITE, handlers.create),

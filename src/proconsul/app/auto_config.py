@@ -1,0 +1,82 @@
+"""Fetches a client's settings from the servers, before the agent is built (`auto_config`)."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from pathlib import Path
+
+from msgspec.structs import asdict, replace
+
+from proconsul.app import build
+from proconsul.cluster import tls_files
+from proconsul.cluster.discovery.resolver import JoinResolver, installed_discover, split_host_port
+from proconsul.cluster.rate import Backoff
+from proconsul.config.auto_config import FILE, received
+from proconsul.config.load import load_config
+from proconsul.config.model import AgentConfig
+from proconsul.domain.auto_config import AutoConfigRequest, ClientSettings
+from proconsul.domain.base import decode, encode
+from proconsul.net.dns_exchange import lookup_host
+from proconsul.net.tls_config import TlsContexts
+from proconsul.rpc.dialer import Destination
+from proconsul.rpc.enrolment import CALL_S
+from proconsul.rpc.insecure import InsecureCaller
+from proconsul.rpc.methods import AUTO_CONFIG_REQUEST
+from proconsul.util.address import Address, host_port
+from proconsul.util.errors import ProconsulError
+
+log = logging.getLogger("proconsul.agent.auto-config")
+
+
+async def configured(config: AgentConfig) -> AgentConfig:
+    """Returns the configuration with the servers' settings. Raises `ConfigError`, `OSError`.
+
+    The first start retries until a server accepts. Later ones try once, because the JWT may have expired.
+    """
+    tls, backoff = TlsContexts(build.tls_config(config)), Backoff()
+    caller = InsecureCaller(tls, config.domain, config.addresses.rpc_bind[0])
+    while (settings := await _request(config, caller)) is None:
+        if received(config.data_dir).tree:
+            log.info("using the settings that the servers sent earlier")
+            return config
+        await backoff.wait()
+    tree = asdict(settings)
+    tree["acl"] = {**settings.acl, "tokens": {"agent": tree.pop("agent_token")}}
+    tls_files.write(Path(config.data_dir, FILE), json.dumps(tree))
+    return replace(load_config(config.argv).config, node_id=config.node_id)
+
+
+async def _request(config: AgentConfig, caller: InsecureCaller) -> ClientSettings | None:
+    auto, clock = config.auto_config, asyncio.get_running_loop().time
+    for address in await server_addresses(config):
+        try:
+            jwt = auto.intro_token or await asyncio.to_thread(
+                Path(auto.intro_token_file).read_text, "ascii"
+            )
+            request = AutoConfigRequest(config.datacenter, config.node_name, config.node_id, jwt)
+            server = Destination(config.datacenter, "", address)
+            body = await caller.call(
+                server, AUTO_CONFIG_REQUEST.name, encode(request), clock() + CALL_S
+            )
+            return decode(body, ClientSettings)
+        except (ProconsulError, OSError, UnicodeError) as error:
+            log.warning(
+                "auto_config failed: addr=%s error=%s", host_port(address), str(error) or "timeout"
+            )
+    return None
+
+
+async def server_addresses(config: AgentConfig) -> list[Address]:
+    """Resolves `auto_config.server_addresses` to the addresses of RPC ports."""
+    entries, found = list(config.auto_config.server_addresses), list[Address]()
+    if any("provider=" in entry for entry in entries):
+        entries = await JoinResolver(installed_discover()).join_addresses(entries)
+    for entry in entries:
+        try:
+            host, port = split_host_port(entry, config.ports.server)
+            found += [(address, port) for address in await lookup_host(host)]
+        except (ProconsulError, ValueError) as error:
+            log.warning("cannot resolve %s in auto_config.server_addresses: %s", entry, error)
+    return found

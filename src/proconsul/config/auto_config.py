@@ -1,0 +1,98 @@
+"""The section `auto_config`, and the settings that a client has received through it."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from pathlib import Path
+
+from proconsul.config import model
+from proconsul.config.merge import Merged
+from proconsul.config.sources import ConfigSource, parse_text
+from proconsul.domain.acl.claims import JwtConfig, MappedClaims
+from proconsul.domain.auto_config import IntroRules
+from proconsul.util.errors import ConfigError, ProconsulError
+
+FILE = "auto-config-settings.json"
+_CLIENT, _SERVER = "auto_config.enabled", "auto_config.authorization.enabled"
+_STATIC = "auto_config.authorization.static"
+
+
+def received(data_dir: str) -> ConfigSource:
+    """Returns the settings from the servers, which are empty at first. Raises `ConfigError`."""
+    path = Path(data_dir, FILE)
+    try:
+        return parse_text(path.read_text(encoding="utf-8"), "json", str(path))
+    except FileNotFoundError:
+        return ConfigSource(str(path), {})
+    except (OSError, UnicodeError) as error:
+        raise ConfigError(f"cannot read {path}: {error}") from None
+
+
+def implied_sources(merged: Merged) -> list[ConfigSource]:
+    """Returns the sources that rank between the defaults and the operator's own settings."""
+    if merged.get(_SERVER):
+        return [ConfigSource(_SERVER, {"connect": {"enabled": True}})]
+    if not merged.get(_CLIENT):
+        return []
+    names = {key: merged.get(f"auto_config.{key}s", []) for key in ("dns_san", "ip_san")}
+    certificate = ConfigSource(_CLIENT, {"auto_encrypt": {"tls": True, **names}})
+    return [certificate, received(merged.get("data_dir", ""))]
+
+
+def build(merged: Merged, warnings: list[str]) -> model.AutoConfigSection:
+    tree = merged.get("auto_config", {})
+    return model.AutoConfigSection(
+        enabled=tree.get("enabled", False),
+        intro_token=os.environ.get("CONSUL_INTRO_TOKEN") or tree.get("intro_token", ""),
+        intro_token_file=tree.get("intro_token_file", ""),
+        server_addresses=tuple(tree.get("server_addresses", ())),
+        rules=_rules(merged, warnings) if merged.get(_SERVER) else None,
+    )
+
+
+def _rules(merged: Merged, warnings: list[str]) -> IntroRules:
+    from proconsul.domain.filters.cache import compile_filter
+
+    static = dict(merged.get(_STATIC, {}))
+    if not static.pop("allow_reuse", True):
+        warnings.append(
+            f"{_STATIC}.allow_reuse = false has no effect: a JWT works until it expires"
+        )
+    assertions = tuple(static.pop("claim_assertions", ()))
+    for key in ("expiration_leeway", "not_before_leeway", "clock_skew_leeway"):
+        static[f"{key}_ns"] = int(static.pop(key, 0) * 1e9)
+    rules = IntroRules(JwtConfig(**static), assertions)
+    try:
+        rules.jwt.validate()
+        for assertion in rules.assertions_for("node"):
+            compile_filter(assertion, MappedClaims)
+    except ProconsulError as error:
+        raise merged.error(_STATIC, f"{_STATIC} is invalid: {error}", "Correct it") from None
+    return rules
+
+
+def check(config: model.AgentConfig, refuse: Callable[..., None]) -> None:
+    """Refuses settings that cannot work, by calling `refuse(when, key, text, remedy)`."""
+    auto, acl, tls = config.auto_config, config.acl, config.tls
+    own_ca = {"your own CA files in place of agent_ca": not config.agent_ca.enabled}
+    of_client = {
+        "server = false": not config.server,
+        "a data_dir": config.data_dir,
+        "ca_file and verify_outgoing": tls.verify_outgoing and (tls.ca_file or tls.ca_path),
+        "intro_token, intro_token_file or CONSUL_INTRO_TOKEN": auto.intro_token
+        or auto.intro_token_file,
+        "server_addresses": auto.server_addresses,
+    }
+    of_server = {
+        "server = true": config.server,
+        "cert_file and key_file": tls.has_certificate,
+        "connect.enabled": config.connect.enabled,
+        "acl.enabled, or auto_encrypt.allow_tls": acl.enabled or config.auto_encrypt.allow_tls,
+        "acl.enable_token_replication in a secondary": not acl.enabled
+        or config.is_primary
+        or acl.enable_token_replication,
+    }
+    for key, is_on, needs in ((_CLIENT, auto.enabled, of_client), (_SERVER, auto.rules, of_server)):
+        for need, is_met in (*own_ca.items(), *needs.items()) if is_on else ():
+            refuse(not is_met, key, f"{key} needs {need}", "Change that, or remove auto_config")

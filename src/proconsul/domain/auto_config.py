@@ -1,0 +1,50 @@
+"""`auto_config`: a client shows a JWT, and gets its settings, its gossip key and its token."""
+
+from __future__ import annotations
+
+import re
+
+from msgspec import Struct
+
+from proconsul.domain.acl.bindings import interpolate
+from proconsul.domain.acl.claims import JwtConfig
+from proconsul.domain.base import GoStruct
+from proconsul.domain.errors import DomainError
+
+TOKEN_DESCRIPTION = "Auto Config Token for Node "
+_NODE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
+
+
+class IntroRules(Struct, frozen=True):
+    """Says which JWTs introduce a node (`auto_config.authorization.static`)."""
+
+    jwt: JwtConfig
+    assertions: tuple[str, ...]
+
+    def assertions_for(self, node: str) -> list[str]:
+        """Returns filter expressions that must all match. Raises `DomainError`."""
+        if not _NODE.fullmatch(node):  # it could change an expression's meaning (CVE-2021-41803)
+            raise DomainError("auto_config needs a node_name of letters, digits, '-', '_' and '.'")
+        variables = {"node": node.lower(), "segment": "", "partition": "default"}
+        return [interpolate(assertion, variables) for assertion in self.assertions]
+
+
+class AutoConfigRequest(GoStruct, frozen=True, gc=False):
+    datacenter: str = ""
+    node: str = ""
+    node_id: str = ""
+    jwt: str = ""
+
+
+class ClientSettings(GoStruct, frozen=True, gc=False):
+    """Everything that servers may set on a client, under the names of the configuration."""
+
+    primary_datacenter: str
+    retry_join: tuple[str, ...]
+    encrypt: str
+    encrypt_verify_incoming: bool
+    encrypt_verify_outgoing: bool
+    verify_server_hostname: bool
+    tls_min_version: str
+    acl: dict[str, str | bool]
+    agent_token: str

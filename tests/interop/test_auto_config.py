@@ -1,0 +1,73 @@
+"""A client joins a secure datacenter with nothing but a JWT, and gets further tokens at run time."""
+
+from __future__ import annotations
+
+import base64
+import socket
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from acl_support import MASTER, acl_ready, acls, call, call_json
+from agent_support import OURS, Agents, until
+from issuer_support import Issuer, public_pem
+from login_support import acl, run
+
+from proconsul.testing.certs import TestAuthority
+
+pytestmark = pytest.mark.peer
+
+QUESTION = b"\0\1\0\0\0\1\0\0\0\0\0\0\3web\7service\6consul\0\0\1\0\1"
+
+
+def resolves_web(address: str) -> bool:
+    with socket.socket(type=socket.SOCK_DGRAM) as resolver:
+        resolver.settimeout(60)
+        resolver.sendto(QUESTION, (address, 8600))
+        return socket.inet_aton(address) in resolver.recv(512)
+
+
+def test_only_the_right_jwt_introduces_a_client(tmp_path: Path) -> None:
+    files, issuer, jwt = TestAuthority(tmp_path).server("s1", "dc1"), Issuer(), tmp_path / "jwt"
+    tls = {"ca_file": files.ca, "verify_server_hostname": True}
+    static = {
+        "jwt_validation_pub_keys": [public_pem(issuer.key)],
+        "bound_audiences": ["consul"],
+        "claim_mappings": {"sub": "node"},
+        "claim_assertions": ['value.node == "${node}"'],
+    }
+    with closing(Agents(tmp_path)) as agents:
+        server = agents.server(
+            OURS, "s1", cert_file=files.certificate, key_file=files.key, verify_incoming_rpc=True,
+            encrypt=base64.b64encode(bytes(range(32))).decode(), **tls, **acls(),
+            auto_config={"authorization": {"enabled": True, "static": static}},
+        )  # fmt: skip
+        acl_ready(server)
+        jwt.write_text(issuer.sign(sub="c2"))
+        auto = {"enabled": True, "intro_token_file": str(jwt), "server_addresses": [server.address]}
+        client = agents.client(
+            OURS, "c1", auto_config=auto, service={"name": "web"}, ports={}, **tls
+        )
+        without_jwt = agents.client(
+            OURS, "c3", server, auto_encrypt={"tls": True}, **tls, **acls(agent=MASTER)
+        )
+        until(lambda: "Failed JWT claim assertion" in client.log())
+        jwt.write_text(issuer.sign(sub="c1"))
+        until(lambda: call_json(client, "GET", "/v1/catalog/node/c1")["Node"]["TaggedAddresses"])
+        until(lambda: "without a token from auto_config" in without_jwt.log())
+        assert call(client, "GET", "/v1/agent/self", token="")[0] == 403
+
+        client.stop()
+        jwt.write_text(Issuer().sign(sub="c1"))
+        acl_ready(client.start())
+        assert "no known key" in client.log()
+
+        secret = acl(client, "token create -service-identity web")["SecretID"]
+        assert not call_json(client, "GET", "/v1/catalog/service/web")
+        run(client, "acl set-agent-token config_file_service_registration", secret)
+        until(lambda: call_json(client, "GET", "/v1/health/service/web?passing"))
+        assert not resolves_web(client.address)
+        run(client, "acl set-agent-token dns", secret)
+        until(lambda: resolves_web(client.address))
+        for text in (server.log(), client.log(), call(client, "GET", "/v1/agent/self")[2]):
+            assert not any(word in text for word in ("eyJ", "Traceback", secret))

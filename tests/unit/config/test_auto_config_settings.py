@@ -1,0 +1,39 @@
+"""The examples of the guides load, and unsafe settings of `auto_config` are refused."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from proconsul.config.load import load_config
+from proconsul.config.model import AgentConfig
+from proconsul.domain.vault_config import parse_vault
+from proconsul.util.errors import ProconsulError
+
+DOCS = Path(__file__).parents[3] / "docs"
+SERVER = 'server = true cert_file = "c" key_file = "k" acl { enabled = true }'
+
+
+def example(page: str, number: int, more: str) -> AgentConfig:
+    block = (DOCS / page).read_text().split("```")[2 * number + 1].partition("\n")[2]
+    flags = ["-data-dir=/nonexistent", "-bind=127.0.0.1", "-hcl", block, "-hcl", more]
+    return load_config(flags, to_run_here=False).config
+
+
+def test_a_node_name_cannot_change_an_assertion() -> None:
+    rules = example("auto-config.md", 0, SERVER).auto_config.rules
+    assert rules is not None
+    assert rules.assertions_for("Web-1") == ['value.node_name == "web-1"']
+    with pytest.raises(ProconsulError, match="node_name"):
+        rules.assertions_for('a" or value.node_name != "a')
+
+
+def test_a_client_sends_its_jwt_only_to_verified_servers() -> None:
+    with pytest.raises(ProconsulError, match="needs ca_file and verify_outgoing"):
+        example("auto-config.md", 1, "server = false")
+
+
+def test_nested_blocks_configure_the_login_to_vault() -> None:
+    access = parse_vault(example("vault.md", 1, SERVER).connect.ca_config).access
+    assert dict(access.approle_params)["role_id_file_path"] == "/run/secrets/vault/role-id"
