@@ -16,16 +16,16 @@ from proconsul.testing.certs import TestAuthority
 
 
 @contextmanager
-def secure_client(path: Path) -> Iterator[AgentProcess]:
+def secure_client(path: Path, **settings: Any) -> Iterator[AgentProcess]:
     """Yields a client agent of our server. Fails if a JWT or a traceback reaches a log."""
     files = TestAuthority(path).server("any", "dc1")
     tls = {"ca_file": files.ca, "verify_outgoing": True, "verify_server_hostname": True}
     with closing(Agents(path)) as agents:
         server = agents.server(
-            OURS, "s1", cert_file=files.certificate, key_file=files.key, **tls, **acls()
+            OURS, "s1", cert_file=files.certificate, key_file=files.key, **tls, **acls(), **settings
         )
         acl = {"enabled": True, "default_policy": "deny"}
-        yield acl_ready(agents.client(OURS, "c1", server, acl=acl, **tls))
+        yield acl_ready(agents.client(OURS, "c1", server, acl=acl, **tls, **settings))
         for agent in agents.all:
             assert "eyJ" not in agent.log()
             assert "Traceback" not in agent.log()

@@ -18,7 +18,10 @@ CONFIG, LEAF = "/v1/connect/ca/configuration", "/v1/agent/connect/ca/leaf/"
 
 
 def test_the_root_moves_to_vault_and_back(tmp_path: Path) -> None:
-    with Vault(tmp_path / "vault").running() as vault, secure_client(tmp_path) as agent:
+    with (
+        Vault(tmp_path / "vault").running() as vault,
+        secure_client(tmp_path, connect={"enabled": True}) as agent,
+    ):
 
         def root() -> str:
             roots = call_json(agent, "GET", "/v1/connect/ca/roots")["Roots"]

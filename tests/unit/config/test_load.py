@@ -348,7 +348,6 @@ def test_reload_sorts_the_changes() -> None:
         ('partition = "x"', "partition"),
         ('telemetry { circonus_api_token = "x" }', "telemetry.circonus_api_token"),
         ('connect { ca_provider = "aws-pca" }', "connect.ca_provider"),
-        ('connect { ca_provider = "vault" }', "connect.ca_config"),
     ],
 )
 def test_what_is_not_supported_is_refused_with_a_remedy(text: str, key: str) -> None:

@@ -34,7 +34,6 @@ ROLE_SETTINGS = {
     "enforce_hostnames": False,
     "key_type": "any",
     "no_store": True,
-    "not_before_duration": "60s",
     "require_cn": False,
 }
 CLIENTS_MAX, RETIRED_MAX = 8, 256
@@ -68,7 +67,8 @@ class VaultKeys:
     def client(self, access: VaultAccess) -> VaultClient:
         """Returns the client for these settings. Recently used ones keep their logins."""
         own_files = approle_params(self._context.config.ca_config).values()
-        self._clients[access] = self._clients.pop(access, None) or VaultClient(access, own_files)
+        known = self._clients.pop(access, None)
+        self._clients[access] = known or VaultClient(access, own_files)
         if len(self._clients) > CLIENTS_MAX:
             del self._clients[next(iter(self._clients))]
         return self._clients[access]

@@ -174,7 +174,6 @@ class VaultProvider(CaProvider, frozen=True):
             "common_name": name,
             "exclude_cn_from_sans": True,
             "uri_sans": self.trust.uri,
-            "not_before_duration": "60s",
         }
 
     def _key_type(self) -> dict[str, object]:
