@@ -199,8 +199,8 @@ def test_case_centralconf(case: Case) -> None:
         "/metrics",
         "^envoy_http_downstream_rq_active",
         f'[{{,]local_cluster="{case.s1}"[,}}] ',
-        '[{,]envoy_http_conn_manager_prefix="public_listener_http"[,}]',
-        f'[{{,]envoy_http_conn_manager_prefix="upstream_{case.s2}_http"[,}}]',
+        '[{,]envoy_http_conn_manager_prefix="public_listener"[,}]',
+        f'[{{,]consul_upstream_service="{case.s2}"[,}}]',
     )
     _page_shows(case.client(2345), "/metrics", f'local_cluster="{case.s2}"')
 
@@ -213,7 +213,7 @@ def test_case_prometheus(case: Case) -> None:
         "/metrics",
         "^envoy_http_downstream_rq_active",
         f'[{{,]local_cluster="{case.s1}"[,}}] ',
-        '[{,]envoy_http_conn_manager_prefix="public_listener_http"[,}]',
+        '[{,]envoy_http_conn_manager_prefix="public_listener"[,}]',
     )
 
 
@@ -225,7 +225,7 @@ def test_case_stats_proxy(case: Case) -> None:
         "/stats",
         "^http.envoy_metrics.downstream_rq_active",
         "cluster.local_agent.upstream_rq_active",
-        "http.public_listener_http",
+        "http.public_listener",
     )
     _page_shows(
         case.client(1239),

@@ -6,6 +6,7 @@ import http.client
 import json
 import re
 import socket
+import ssl
 import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -21,6 +22,7 @@ from connect_commands_support import Machine, echo
 from envoy_support import envoy_binary
 
 from proconsul.cli.main import main
+from proconsul.pki import certs
 
 pytestmark = pytest.mark.peer
 Output = pytest.CaptureFixture[str]
@@ -103,8 +105,11 @@ def test_statistics_and_traces_come_out_as_with_consul(machine: Machine) -> None
     until(lambda: get(machine, upstream, "/")[0] == 200 and "/api/v2/spans" in Application.posted)
     metrics = get(machine, prometheus, "/metrics")[1]
     for expected in (
-        'local_cluster="s1"} ', 'foo="bar"', 'canary="1"', 'prefix="public_listener_http"',
-        'prefix="upstream_s1_http"', 'consul_service="s1"', 'consul_datacenter="dc1"',
+        'local_cluster="s1"} ', 'foo="bar"', 'canary="1"', 'prefix="public_listener"',
+        'consul_upstream_service="s1"', 'consul_upstream_datacenter="dc1"',
+        'consul_source_service="s1"', 'consul_source_datacenter="dc1"',
+        'consul_destination_service="s1"', 'consul_destination_datacenter="dc1"',
+        'prefix="upstream"', 'consul_service="s1"', 'consul_datacenter="dc1"',
         'consul_target="1a47f6e1~s1.default.dc1"', "\nenvoy_cluster_upstream_rq_total{",
     ):  # fmt: skip
         assert expected in metrics
@@ -112,6 +117,34 @@ def test_statistics_and_traces_come_out_as_with_consul(machine: Machine) -> None
     assert get(machine, prometheus, "/config_dump")[0] == 404
     assert get(machine, stats, "/stats/../config_dump")[0] == 404
     until(lambda: re.search(rb"envoy.cluster_name:1a47f6e1~s1(,|$)", sink.recv(9000)), step=0)
+
+
+def test_metrics_of_another_backend_are_served_over_tls_and_admin_calls_are_logged(
+    machine: Machine, tmp_path: Path
+) -> None:
+    ca, port, backend = certs.create_ca(), machine.port(), machine.application(Application)
+    pair = certs.create_certificate(ca, certs.CertificateRole.CLIENT, datacenter="dc1")
+    flags = ["-prometheus-scrape-path=/merged", f"-prometheus-backend-port={backend}"]
+    for name, pem in (("ca", ca.certificate), ("cert", pair.certificate), ("key", pair.key)):
+        certs.write_new(tmp_path / name, pem, secret=True)
+        flags.append(f"-prometheus-{name}-file={tmp_path / name}")
+    stats, log = machine.port(), tmp_path / "log"
+    config = {
+        "envoy_prometheus_bind_addr": f"{machine.host}:{port}",
+        "envoy_stats_bind_addr": f"{machine.host}:{stats}",
+    }
+    logs = {"Enabled": True, "Type": "file", "Path": str(log)}
+    machine.register("merged", backend, Config=config, AccessLogs=logs)
+    envoy = machine.run("envoy", "-sidecar-for=merged", "-ignore-envoy-compatibility", *flags)
+    until(lambda: get(machine, stats, "/stats")[0] == 200)
+
+    context = ssl.create_default_context(cafile=tmp_path / "ca")
+    context.check_hostname = False
+    with closing(http.client.HTTPSConnection(machine.host, port, context=context)) as connection:
+        connection.request("GET", "/merged")
+        assert connection.getresponse().read() == b"proxied"
+    envoy.terminate()  # it flushes its logs
+    until(lambda: '"path":"/stats"' in log.read_text())
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,10 @@ from typing import Any
 from envoy.config.accesslog.v3 import accesslog_pb2
 from envoy.extensions.access_loggers.file.v3 import file_pb2
 from envoy.extensions.access_loggers.stream.v3 import stream_pb2
+from google.protobuf.json_format import MessageToDict
 
 from proconsul.domain.access_logs import AccessLogs
+from proconsul.domain.json_decode import decode_struct
 from proconsul.envoy.resources import pack
 
 _OPERATORS = (
@@ -49,3 +51,8 @@ def access_log(logs: AccessLogs, *, of_listener: bool = False) -> Any:
         filter={"response_flag_filter": {"flags": ["NR"]}} if of_listener else None,
         typed_config=pack(sink),
     )
+
+
+def access_log_json(logs: object) -> dict[str, Any]:
+    """Returns the logger for a bootstrap, from `AccessLogs` as the HTTP API has them."""
+    return dict(MessageToDict(access_log(decode_struct(logs, AccessLogs))))

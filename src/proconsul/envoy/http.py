@@ -21,7 +21,7 @@ from proconsul.domain.config_entries.kinds import JWTProviderConfigEntry
 from proconsul.envoy.clusters import duration
 from proconsul.envoy.jwt import jwt_filter
 from proconsul.envoy.listeners import network_filter
-from proconsul.envoy.names import UNREACHED_HEADER, stat_prefix
+from proconsul.envoy.names import UNREACHED_HEADER
 from proconsul.envoy.resources import FROM_AGENT, XdsResource, pack
 
 RBAC_FILTER = "envoy.filters.http.rbac"
@@ -40,7 +40,7 @@ def http_filter(
     A guarded filter denies every request that the RBAC rules in its routes do not allow.
     """
     manager = manager_pb2.HttpConnectionManager(
-        stat_prefix=stat_prefix(name, protocol),
+        stat_prefix=name,
         rds={"route_config_name": routes, "config_source": FROM_AGENT},
         tracing={"random_sampling": {"value": 0}},  # only callers start traces
         upgrade_configs=[{"upgrade_type": "websocket"}],

@@ -27,7 +27,7 @@ from proconsul.envoy.clusters import duration
 from proconsul.envoy.http import RBAC_FILTER, http_filter, routes_resource, single_route
 from proconsul.envoy.jwt import keys_cluster
 from proconsul.envoy.listeners import network_filter, tcp_filter
-from proconsul.envoy.names import source_hint, stat_prefix
+from proconsul.envoy.names import source_hint
 from proconsul.envoy.rbac import ServiceAccess, allowed_identities, rules
 from proconsul.envoy.resources import (
     RESOURCE_BYTES_MAX,
@@ -162,9 +162,9 @@ def _chains(
             providers=inbound.access.providers,
         )
     else:
-        routes, statistics = [], stat_prefix(inbound.name, "tcp")
+        routes = []
         proxy = tcp_filter(
-            statistics, inbound.cluster, inbound.connect_attempts, balancer=inbound.balancer
+            inbound.name, inbound.cluster, inbound.connect_attempts, balancer=inbound.balancer
         )
     chains, size = [], 0
     for guard in guards:

@@ -20,7 +20,7 @@ from proconsul.domain.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.envoy.assembly import Part
 from proconsul.envoy.clusters import BUFFER_BYTES_MAX, dead_peer_options, duration, socket_address
-from proconsul.envoy.names import entry_cluster, stat_prefix
+from proconsul.envoy.names import entry_cluster, upstream_statistics
 from proconsul.envoy.resources import XdsResource, pack
 from proconsul.util.address import is_ip
 
@@ -147,7 +147,7 @@ def upstream_tcp_filter(name: str, chain: CompiledDiscoveryChain) -> Any:
     cluster = entry_cluster(chain, chain.start_node)
     balancer = (chain.nodes or {})[chain.start_node].load_balancer or None
     return tcp_filter(
-        stat_prefix(f"upstream_{name}", "tcp"), cluster, attempts_of(chain), balancer=balancer
+        upstream_statistics(name, chain), cluster, attempts_of(chain), balancer=balancer
     )
 
 

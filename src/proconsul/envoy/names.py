@@ -75,6 +75,13 @@ def source_hint(service: str) -> str:
     return f"proconsul-{zlib.crc32(service.encode(errors='replace')) & 0xFF:02x}"
 
 
-def stat_prefix(name: str, protocol: str) -> str:
-    """Returns the name that Consul gives to the statistics of a listener."""
-    return f"{name.replace(':', '_')}_{protocol.removesuffix('2')}"
+def service_statistics(service: str, datacenter: str) -> str:
+    """Returns the prefix of the statistics from which Envoy takes the tags `consul.upstream.*`."""
+    return f"upstream.{re.sub('[.:]', '_', service)}.default.default.{datacenter}"
+
+
+def upstream_statistics(name: str, chain: CompiledDiscoveryChain) -> str:
+    """Returns the prefix of the statistics of an upstream's listener, which has this name."""
+    if name.startswith("prepared_query:"):
+        return f"upstream.{re.sub('[.:]', '_', name)}"
+    return service_statistics(chain.service_name, chain.datacenter)

@@ -33,7 +33,7 @@ from proconsul.envoy.listeners import (
     new_listener,
     upstream_tcp_filter,
 )
-from proconsul.envoy.names import target_cluster
+from proconsul.envoy.names import target_cluster, upstream_statistics
 from proconsul.envoy.rbac import ServiceAccess
 from proconsul.envoy.resources import (
     RESOURCE_BYTES_MAX,
@@ -233,7 +233,7 @@ def _upstream_listener(
     elif chain.protocol in HTTP_PROTOCOLS:
         host = virtual_host(chain, ["*"])
         yield routes_resource(listener.name, [host])
-        proxy = http_filter(f"upstream_{bind.name}", chain.protocol, listener.name)
+        proxy = http_filter(upstream_statistics(bind.name, chain), chain.protocol, listener.name)
         listener.filter_chains.add(filters=[proxy])
     else:
         listener.filter_chains.add(filters=[upstream_tcp_filter(bind.name, chain)])

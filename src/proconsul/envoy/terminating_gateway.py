@@ -18,7 +18,7 @@ from proconsul.envoy.balancing import balance_cluster
 from proconsul.envoy.endpoints import ClusterEndpoint, Priority
 from proconsul.envoy.inbound import Inbound, add_inbound
 from proconsul.envoy.listeners import SERVICE_ATTEMPTS_MAX, Bind, gateway_listeners
-from proconsul.envoy.names import SHADOWED, is_valid_sni, service_sni
+from proconsul.envoy.names import SHADOWED, is_valid_sni, service_sni, service_statistics
 from proconsul.envoy.rbac import ServiceAccess
 from proconsul.envoy.resources import RESOURCE_BYTES_MAX, ResourceSet, ResourceTooLargeError
 
@@ -67,7 +67,7 @@ def terminating_gateway_resources(
                 continue
             assembly.add(sni, _cluster, sni, service, subset, snapshot.is_dns_logical)
             inbounds[sni] = Inbound(
-                name=f"terminating_gateway_default_{name}_default",
+                name=service_statistics(name, snapshot.datacenter),
                 service=name,
                 protocol=service.protocol,
                 access=service.access,

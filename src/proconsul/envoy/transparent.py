@@ -31,7 +31,7 @@ from proconsul.envoy.listeners import (
     tcp_filter,
     upstream_tcp_filter,
 )
-from proconsul.envoy.names import source_hint
+from proconsul.envoy.names import source_hint, upstream_statistics
 from proconsul.envoy.resources import XdsResource, encode, pack, within_limit
 from proconsul.envoy.routes import virtual_host
 from proconsul.envoy.upstreams import ResolvedUpstream, UpstreamTarget, add_clusters
@@ -96,7 +96,7 @@ def add_outbound(assembly: Assembly, source: str, outbound: Outbound) -> None:
 def _upstream_filter(name: str, chain: CompiledDiscoveryChain) -> tuple[bytes, list[XdsResource]]:
     if chain.protocol not in HTTP_PROTOCOLS:
         return encode(upstream_tcp_filter(chain.service_name, chain)), []
-    proxy = http_filter(f"upstream_{chain.service_name}", chain.protocol, name)
+    proxy = http_filter(upstream_statistics(chain.service_name, chain), chain.protocol, name)
     return encode(proxy), [routes_resource(name, [virtual_host(chain, ["*"])])]
 
 
@@ -123,7 +123,7 @@ def _listener(
         listener.listener_filters_timeout.CopyFrom(clusters.duration(INSPECTION_TIMEOUT_S))
         listener.continue_on_listener_filters_timeout = True
     listener.filter_chains.extend(within_limit(_filter_chains(filters, http_ports)))
-    others = tcp_filter(f"upstream_{PASSTHROUGH}", PASSTHROUGH, 1) if is_open else _refusal()
+    others = tcp_filter(f"upstream.{PASSTHROUGH}", PASSTHROUGH, 1) if is_open else _refusal()
     listener.default_filter_chain.filters.append(others)
     yield XdsResource.of(listener.name, listener)
 

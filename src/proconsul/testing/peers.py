@@ -57,6 +57,14 @@ def nomad() -> str:
     return str(_from_conda("bin/nomad"))
 
 
+def cni_plugins() -> Path:
+    """Returns the directory of the programs with which Nomad builds its bridge network."""
+    path = Path("/usr/lib/cni")
+    if not (path / "bridge").exists():
+        missing("no CNI plugins: apt-get install containernetworking-plugins")
+    return path
+
+
 def vault() -> str:
     """Returns the path of Vault."""
     return str(_from_conda("bin/vault"))

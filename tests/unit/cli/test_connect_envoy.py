@@ -185,6 +185,14 @@ def test_grpc_address_forms(capsys: pytest.CaptureFixture[str], tmp_path: Path) 
         (["-register"], "Auto-Registration can only be used for gateways"),
         (["-mesh-gateway", "-gateway=mesh"], "deprecated"),
         (["-no-central-config"], "No proxy ID specified"),
+        (["-gateway=api"], "The API gateway is not supported"),
+        (["-proxy-id=p", "-node-name=n"], "consul-dataplane"),
+        (["-prometheus-cert-file=c"], "Must provide a CA"),
+        (["-prometheus-backend-port=x"], "is not a port"),
+        (
+            ["-proxy-id=p", "-no-central-config", "-grpc-addr=unix://s", "-grpc-ca-file=/dev/null"],
+            "is empty",
+        ),
         (["-nonsense"], "flag provided but not defined: -nonsense"),
         (["-bind-address", "x"], 'Missing "=" in argument: x'),
         (["-proxy-id=p", "-no-central-config", "-grpc-addr", "x"], "is not host:port"),
@@ -195,6 +203,32 @@ def test_mistakes(argv: list[str], message: str, capsys: pytest.CaptureFixture[s
     captured = capsys.readouterr()
     assert message in captured.err
     assert captured.out == ""
+
+
+@pytest.mark.parametrize(
+    ("flags", "has_tls"),
+    [
+        ("-grpc-ca-file={}/ca.pem", True),
+        ("-grpc-ca-path={}", True),
+        ("-ca-file={}/ca.pem -http-addr=https://localhost:1", True),
+        ("-ca-file={}/ca.pem -http-addr=http://localhost:1", False),
+    ],
+)
+def test_a_unix_socket_has_tls_with_its_own_ca_or_with_https(
+    flags: str, has_tls: bool, capsys: pytest.CaptureFixture[str], tmp_path: Path
+) -> None:
+    (tmp_path / "ca.pem").write_text("PEM")
+    base = ("-proxy-id=p", "-no-central-config", "-grpc-addr=unix://alloc/grpc.sock")
+    bootstrap = bootstrap_of(capsys, *base, *flags.format(tmp_path).split())
+    (cluster,) = bootstrap["static_resources"]["clusters"]
+    assert ("PEM" in str(cluster.get("transport_socket"))) == has_tls
+
+
+def test_the_tags_of_consul_1_8_can_be_omitted(capsys: pytest.CaptureFixture[str]) -> None:
+    flags = ("-proxy-id=p", "-no-central-config", "-grpc-addr=:1", "-omit-deprecated-tags")
+    names = {tag["tag_name"] for tag in bootstrap_of(capsys, *flags)["stats_config"]["stats_tags"]}
+    assert "consul.destination.service" in names
+    assert "consul.service" not in names
 
 
 def test_agent_that_refuses(agent: Agent, capsys: pytest.CaptureFixture[str]) -> None:

@@ -178,7 +178,9 @@ def _documented() -> set[str]:
 
 def _measured() -> set[str]:
     """Metrics that the code names, as patterns."""
-    code = "\n".join(path.read_text() for path in (ROOT / "src/proconsul").rglob("*.py"))
+    tags_of_envoy = ROOT / "src/proconsul/cli/envoy/settings.py"
+    paths = set((ROOT / "src/proconsul").rglob("*.py")) - {tags_of_envoy}
+    code = "\n".join(path.read_text() for path in paths)
     names = re.findall(r'"consul\.([\w.-]+(?:\{[^"]*?\}[\w.-]*)*)"', code)
     found = {re.sub(r"\{.*?\}(?=\.|$)", "*", name) for name in names}
     return found - {"log"} | {

@@ -51,6 +51,8 @@ class Bootstrap:
     agent: AgentAddress
     admin: tuple[str, int]
     admin_access_log: str = ADMIN_ACCESS_LOG
+    admin_logger: Mapping[str, Any] | None = None
+    """A second logger of the admin server, in Envoy's JSON form."""
     token: str = field(default="", repr=False)
     ca_pem: str = ""
     server_name: str = ""
@@ -58,6 +60,10 @@ class Bootstrap:
     client_certificate: tuple[str, str] | None = field(default=None, repr=False)
     """Certificate and key, as PEM text, for an agent that verifies its clients."""
     envoy_version: str = ""
+    service: str = ""
+    """The service that the proxy represents. Like `datacenter`, it is empty if unknown."""
+    datacenter: str = ""
+    has_deprecated_tags: bool = True
 
     def render(self) -> Mapping[str, Any]:
         """Returns the bootstrap in Envoy's JSON form."""
@@ -111,7 +117,8 @@ class Bootstrap:
                 "path": self.admin_access_log,
             },
         }
-        return {"access_log": [log], "address": socket_address(*self.admin)}
+        loggers = [log, self.admin_logger] if self.admin_logger else [log]
+        return {"access_log": loggers, "address": socket_address(*self.admin)}
 
     def _ads_config(self) -> Mapping[str, Any]:
         # Envoy reconnects soon after the agent restarts. Its own limit would be 30 s.

@@ -6,17 +6,20 @@ It follows Consul's command/connect/envoy.
 from __future__ import annotations
 
 import json
-import os
 import sys
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Any
 
 from proconsul.cli.client import ApiError, Client
 from proconsul.cli.command import CLIENT_FLAGS, NAMESPACE_FLAG, Command, connect, out
+from proconsul.cli.envoy.agent_address import (
+    find_grpc_address,
+    grpc_flags,
+    read_agent_authorities,
+    read_text,
+)
 from proconsul.cli.envoy.bootstrap import (
     ADMIN_ACCESS_LOG,
-    AgentAddress,
     Bootstrap,
     exec_envoy,
     find_envoy,
@@ -29,6 +32,7 @@ from proconsul.cli.envoy.gateway_addresses import (
     parse_address,
     parse_named_address,
 )
+from proconsul.cli.envoy.prometheus import PROMETHEUS_FLAGS, parse_prometheus_flags
 from proconsul.cli.envoy.settings import configured
 from proconsul.cli.envoy.template import TEMPLATE_SETTING, from_template
 from proconsul.cli.errors import CommandError, error_prefix
@@ -42,8 +46,8 @@ from proconsul.cli.proxy_lookup import (
 from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
 from proconsul.config.goflags import Flag, Parsed, bool_flag, int_flag, string_flag
 from proconsul.envoy.settings import Settings
+from proconsul.util import unsupported
 from proconsul.util.address import host_port
-from proconsul.util.defaults import GRPC_PORT
 from proconsul.util.errors import ProconsulError
 
 GATEWAY_KINDS = {
@@ -80,7 +84,6 @@ HELP = """Usage: proconsul connect envoy [options] [-- envoy options]
 def command() -> Command:
     """Returns the command. Some defaults of its flags are in the environment."""
     address = AddressFlag()
-    env = os.environ.get
     flags = (
         string_flag("gateway", "The type of gateway to run: mesh, ingress or terminating."),
         bool_flag("mesh-gateway", "Deprecated name of -gateway=mesh."),
@@ -116,22 +119,23 @@ def command() -> Command:
             "Port of a listener that answers GET /ready. Ingress gateways have one at -address.",
         ),
         string_flag("envoy-binary", "The envoy binary to run. Default: the one on $PATH."),
-        string_flag(
-            "grpc-addr",
-            "The agent's gRPC address, as host:port, http(s)://host:port or unix:///path.",
-            env("CONSUL_GRPC_ADDR", ""),
-        ),
-        string_flag(
-            "grpc-ca-file",
-            "File of the CA that signed the agent's gRPC certificate, if not -ca-file.",
-            env("CONSUL_GRPC_CACERT", ""),
-        ),
+        *grpc_flags(),
         bool_flag(
             "no-central-config",
             "Do not request the proxy's registration from the local agent, which may be unreachable.",
         ),
         WAIT_FLAG,
         string_flag("envoy-version", "Accepted for compatibility; every version gets xDS v3."),
+        bool_flag(
+            "ignore-envoy-compatibility", "Accepted for compatibility; no version is refused."
+        ),
+        bool_flag("enable-config-gen-logging", "Report each step on standard error."),
+        bool_flag(
+            "omit-deprecated-tags",
+            "Tag statistics only with consul.destination.service and the like, not also with consul.service.",
+        ),
+        string_flag("node-name", "Not supported: the proxy must be registered with the agent."),
+        *PROMETHEUS_FLAGS,
         *CLIENT_FLAGS,
         NAMESPACE_FLAG,
     )
@@ -146,6 +150,15 @@ def _run(parsed: Parsed) -> int:
         raise CommandError(f"==> {error}") from None
 
 
+def _admin_logger(logs: Mapping[str, Any]) -> Mapping[str, Any] | None:
+    """Returns the logger for a proxy's `AccessLogs`. Only then are Envoy's messages loaded."""
+    if not logs.get("Enabled"):
+        return None
+    from proconsul.envoy.access_logs import access_log_json
+
+    return access_log_json(logs)
+
+
 class _Envoy:
     """One run of the command."""
 
@@ -155,6 +168,7 @@ class _Envoy:
         self._gateway = str(parsed["gateway"])
         self._service = str(parsed["service"])
         self._proxy_id = str(parsed["proxy-id"])
+        self._prometheus = parse_prometheus_flags(parsed)
 
     def run(self) -> int:
         self._validate()
@@ -165,8 +179,9 @@ class _Envoy:
             self._register(kind)
         service: dict[str, Any] = {"Kind": kind or SIDECAR_KIND}
         if not self._flags["no-central-config"]:
+            self._log(f"Reading the registration of {self._proxy_id}")
             service = registration(self._agent, self._retry, self._proxy_id)
-        text = json.dumps(self._document(service.get("Proxy") or {}), indent=2)
+        text = json.dumps(self._document(service), indent=2)
         if not self._flags["bootstrap"]:
             given = self._flags.args
             options = with_quick_drain(given) if service["Kind"] in _ENFORCING_KINDS else given
@@ -174,7 +189,15 @@ class _Envoy:
         out(text)
         return 0
 
+    def _log(self, step: str) -> None:
+        if self._flags["enable-config-gen-logging"]:
+            sys.stderr.write(f"[DEBUG] {step}\n")
+
     def _validate(self) -> None:
+        if self._flags["node-name"]:
+            raise CommandError(f"-node-name: {unsupported.DATAPLANE} without this flag")
+        if self._gateway == "api":
+            raise CommandError(unsupported.API_GATEWAY)
         if self._flags["mesh-gateway"]:
             if self._gateway:
                 raise CommandError(
@@ -233,12 +256,12 @@ class _Envoy:
         # With -bootstrap, standard output must contain nothing else.
         sys.stderr.write(f"==> Registered service: {self._service}\n")
 
-    def _document(self, proxy: Mapping[str, Any]) -> dict[str, Any]:
-        """Returns the whole bootstrap for the `Proxy` of a registration."""
-        cluster = proxy.get("DestinationServiceName") or self._flags["sidecar-for"] or self._service
-        bootstrap = self._bootstrap(cluster or self._proxy_id)
-        settings = Settings(proxy.get("Config"))
-        usual = configured(bootstrap, settings, self._ready_address())
+    def _document(self, service: Mapping[str, Any]) -> dict[str, Any]:
+        """Returns the whole bootstrap for a registration."""
+        bootstrap = self._bootstrap(service)
+        self._log(f"Writing the bootstrap for {bootstrap.agent}")
+        settings = Settings((service.get("Proxy") or {}).get("Config"))
+        usual = configured(bootstrap, settings, self._ready_address(), self._prometheus)
         template = settings.text(TEMPLATE_SETTING)
         return from_template(template, bootstrap, usual) if template else usual
 
@@ -249,78 +272,28 @@ class _Envoy:
         lan = self._flags["address"]
         return host_port((lan.host or "127.0.0.1", lan.port)) if self._gateway == "ingress" else ""
 
-    def _bootstrap(self, cluster: str) -> Bootstrap:
+    def _bootstrap(self, service: Mapping[str, Any]) -> Bootstrap:
+        proxy = service.get("Proxy") or {}
+        destination = proxy.get("DestinationServiceName") or self._flags["sidecar-for"]
         access = self._agent.settings
-        agent = self._grpc_address()
+        agent = find_grpc_address(self._flags, self._agent)
         certificate = None
         if agent.tls and access.client_cert:
             key = read_text(access.client_key or access.client_cert)
             certificate = (read_text(access.client_cert), key)
         return Bootstrap(
             proxy_id=self._proxy_id,
-            cluster=cluster,
+            cluster=destination or self._service or self._proxy_id,
+            service=destination or service.get("Service") or self._service,
+            datacenter=service.get("Datacenter") or "",
+            has_deprecated_tags=not self._flags["omit-deprecated-tags"],
             agent=agent,
             admin=resolved(self._flags["admin-bind"], "-admin-bind"),
             admin_access_log=str(self._flags["admin-access-log-path"]) or ADMIN_ACCESS_LOG,
+            admin_logger=_admin_logger(proxy.get("AccessLogs") or {}),
             token=access.token,
-            ca_pem=self._authorities() if agent.tls else "",
+            ca_pem=read_agent_authorities(self._flags, self._agent) if agent.tls else "",
             server_name=access.tls_server_name,
             client_certificate=certificate,
             envoy_version=self._flags["envoy-version"],
         )
-
-    def _authorities(self) -> str:
-        """Returns the CAs, as PEM text, that verify the agent's certificate."""
-        access = self._agent.settings
-        file = str(self._flags["grpc-ca-file"]) or access.ca_file
-        if file:
-            return read_text(file)
-        if access.ca_path:
-            paths = sorted(path for path in Path(access.ca_path).iterdir() if path.is_file())
-            return "".join(read_text(str(path)) for path in paths)
-        sys.stderr.write(
-            "==> Envoy will send its token without verifying the agent's certificate: give the"
-            " agent's CA by -ca-file or CONSUL_CACERT\n"
-        )
-        return ""
-
-    def _grpc_address(self) -> AgentAddress:
-        address = str(self._flags["grpc-addr"]) or self._served_address()
-        if address.startswith("unix://"):
-            return AgentAddress(socket_path=address.removeprefix("unix://"))
-        scheme, separator, rest = address.partition("://")
-        https = scheme if separator else self._agent.settings.scheme
-        tls = https.lower() == "https"
-        host, port = resolved(rest if separator else address, "-grpc-addr")
-        return AgentAddress(host, port, tls=tls)
-
-    def _agent_host(self) -> str:
-        """Returns the host on which the agent serves HTTP, which may not be 127.0.0.1."""
-        settings = self._agent.settings
-        if settings.scheme == "unix":
-            return "localhost"
-        return settings.address.rpartition(":")[0] or "localhost"
-
-    def _served_address(self) -> str:
-        """Returns the address of gRPC that the agent reports, with the scheme if it is known."""
-        host = self._agent_host()
-        try:
-            about = self._agent.get("/v1/agent/self") or {}
-        except ApiError as error:
-            sys.stderr.write(f"==> Error connecting to Consul agent: {error}\n")
-            about = {}
-        ports = (about.get("xDS") or {}).get("Ports") or {}
-        for scheme, name in (("https", "TLS"), ("http", "Plaintext")):
-            if int(ports.get(name) or 0) > 0:
-                return f"{scheme}://{host}:{ports[name]}"
-        port = int((about.get("DebugConfig") or {}).get("GRPCPort") or 0)
-        if port <= 0:
-            sys.stderr.write(f"    Defaulting to grpc port = {GRPC_PORT}\n")
-            port = GRPC_PORT
-        return f"{host}:{port}"
-
-
-def read_text(path: str) -> str:
-    """Returns a file's content. Raises `CommandError` with its name."""
-    with error_prefix(f"cannot read {path}", OSError, UnicodeDecodeError):
-        return Path(path).read_text(encoding="utf-8")

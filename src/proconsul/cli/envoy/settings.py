@@ -13,12 +13,17 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from proconsul.cli.envoy.bootstrap import Bootstrap, resolved, socket_address
+from proconsul.cli.envoy.prometheus import PrometheusListener
 from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.envoy.api_v2 import translated, translated_cluster
 from proconsul.envoy.settings import Settings
 from proconsul.util.address import reachable_host
 
 ADMIN_CLUSTER = "self_admin"
+_BACKEND_CLUSTER = "prometheus_backend"
+_COLLECTOR_SETTING = "envoy_telemetry_collector_bind_socket_dir"
+_UPSTREAM_PARTS = ("service", "namespace", "partition", "datacenter")
+_UPSTREAM = r"\.upstream\.({}\.{}\.{}\.{}\.)"
 _NAME_PARTS = (
     "custom_hash", "service_subset", "service", "namespace", "datacenter", "routing_type",
     "trust_domain",
@@ -35,24 +40,33 @@ _GRPC_TAGS = (
 """Today's Envoy finds these only in clusters without dots. The Envoys of Consul 1.8 found them in all."""
 
 
-def configured(bootstrap: Bootstrap, settings: Settings, ready: str = "") -> dict[str, Any]:
+def configured(
+    bootstrap: Bootstrap, settings: Settings, ready: str, prometheus: PrometheusListener
+) -> dict[str, Any]:
     """Returns the bootstrap in Envoy's JSON form. Raises `CommandError`, which names the setting.
 
     `ready` is the host and port of a listener that serves only `/ready`.
     """
+    if settings.text(_COLLECTOR_SETTING):
+        raise CommandError(
+            f"{_COLLECTOR_SETTING} is not supported: use envoy_extra_stats_sinks_json"
+        )
     document = dict(bootstrap.render())
     static = document["static_resources"]
     static["clusters"] += map(
         translated_cluster, _objects(settings, "envoy_extra_static_clusters_json")
     )
-    to_admin = list(_admin_listeners(settings, ready))
-    if to_admin and all(cluster.get("name") != ADMIN_CLUSTER for cluster in static["clusters"]):
-        host, port = bootstrap.admin
-        cluster = {"name": ADMIN_CLUSTER, "hosts": [socket_address(reachable_host(host), port)]}
-        static["clusters"].append(translated_cluster(cluster))
+    to_admin = list(_admin_listeners(settings, ready, prometheus))
+    host, admin_port = bootstrap.admin
+    for name, port in ((ADMIN_CLUSTER, admin_port), (_BACKEND_CLUSTER, prometheus.backend_port)):
+        is_needed = to_admin and (port or name == ADMIN_CLUSTER)
+        if is_needed and all(cluster.get("name") != name for cluster in static["clusters"]):
+            cluster = {"name": name, "hosts": [socket_address(reachable_host(host), port)]}
+            static["clusters"].append(translated_cluster(cluster))
     if listeners := _objects(settings, "envoy_extra_static_listeners_json") + to_admin:
         static["listeners"] = listeners
-    tags = {"stats_tags": _tags(settings, bootstrap.cluster), "use_all_default_tags": True}
+    rules = [*_extracted_tags(bootstrap), *_GRPC_TAGS, *_fixed_tags(bootstrap, settings)]
+    tags = {"stats_tags": rules, "use_all_default_tags": True}
     optional = {
         "stats_config": next(iter(_objects(settings, "envoy_stats_config_json")), tags),
         "stats_sinks": [*_sinks(settings), *_objects(settings, "envoy_extra_stats_sinks_json")],
@@ -88,7 +102,7 @@ def _sink_address(url: str, name: str) -> Any:
     raise CommandError(f'{name} must be udp://host:port, unix:///path or $VARIABLE, not "{url}"')
 
 
-def _tags(settings: Settings, cluster: str) -> list[dict[str, str]]:
+def _extracted_tags(bootstrap: Bootstrap) -> Iterator[dict[str, str]]:
     """Envoy removes the first group of an expression from the name, and takes the second as value."""
     plain = ["[^.]+"] * len(_NAME_PARTS)
     patterns = {
@@ -97,23 +111,43 @@ def _tags(settings: Settings, cluster: str) -> list[dict[str, str]]:
     }
     patterns["target"] = f"({_TARGET}){_DOMAIN}".format(*plain)
     patterns["full_target"] = f"({_TARGET}{_DOMAIN})".format(*plain)
-    fixed = {}
+    for part, pattern in patterns.items():
+        regex = rf"^cluster\.({pattern}\.consul\.)"
+        yield {"tag_name": f"consul.destination.{part}", "regex": regex}
+        if bootstrap.has_deprecated_tags:
+            yield {"tag_name": f"consul.{part}", "regex": regex}
+    for place, part in enumerate(_UPSTREAM_PARTS):
+        pattern = _UPSTREAM.format(*plain[:place], "([^.]+)", *plain[place + 1 :])
+        yield {"tag_name": f"consul.upstream.{part}", "regex": f"^(?:tcp|http){pattern}"}
+
+
+def _fixed_tags(bootstrap: Bootstrap, settings: Settings) -> list[dict[str, str]]:
+    known = {
+        "consul.source.service": bootstrap.service,
+        "consul.source.namespace": "default",
+        "consul.source.partition": "default",
+        "consul.source.datacenter": bootstrap.datacenter,
+    }
+    fixed = {name: value for name, value in known.items() if value}
     for tag in settings.texts("envoy_stats_tags"):
         name, equals, value = tag.partition("=")
         fixed[name.lower()] = value if equals else "1"
-    fixed.setdefault("local_cluster", cluster)
-    extracted = [
-        {"tag_name": f"consul.{part}", "regex": rf"^cluster\.({pattern}\.consul\.)"}
-        for part, pattern in patterns.items()
-    ]
-    given = [{"tag_name": name, "fixed_value": value} for name, value in fixed.items()]
-    return [*extracted, *_GRPC_TAGS, *given]
+    fixed.setdefault("local_cluster", bootstrap.cluster)
+    return [{"tag_name": name, "fixed_value": value} for name, value in fixed.items()]
 
 
-def _admin_listeners(settings: Settings, ready: str) -> Iterator[dict[str, Any]]:
+def _admin_listeners(
+    settings: Settings, ready: str, prometheus: PrometheusListener
+) -> Iterator[dict[str, Any]]:
     if text := settings.text("envoy_prometheus_bind_addr"):
-        address, match = resolved(text, "envoy_prometheus_bind_addr"), {"path": "/metrics"}
-        yield _admin_listener("envoy_prometheus_metrics", address, match, "/stats/prometheus")
+        address, match = resolved(text, "envoy_prometheus_bind_addr"), {"path": prometheus.path}
+        cluster = _BACKEND_CLUSTER if prometheus.backend_port else ADMIN_CLUSTER
+        listener = _admin_listener(
+            "envoy_prometheus_metrics", address, match, "/stats/prometheus", cluster
+        )
+        if prometheus.transport_socket:
+            listener["filter_chains"][0]["transport_socket"] = prometheus.transport_socket
+        yield listener
     if text := settings.text("envoy_stats_bind_addr"):
         address = resolved(text, "envoy_stats_bind_addr")
         yield _admin_listener("envoy_metrics", address, {"prefix": "/stats"}, "/stats")
@@ -123,11 +157,15 @@ def _admin_listeners(settings: Settings, ready: str) -> Iterator[dict[str, Any]]
 
 
 def _admin_listener(
-    name: str, address: tuple[str, int], match: dict[str, str], admin_path: str
+    name: str,
+    address: tuple[str, int],
+    match: dict[str, str],
+    admin_path: str,
+    cluster: str = ADMIN_CLUSTER,
 ) -> dict[str, Any]:
     """Returns a listener that publishes one path of Envoy's admin server, and nothing else of it."""
     routes = [
-        {"match": match, "route": {"cluster": ADMIN_CLUSTER, "prefix_rewrite": admin_path}},
+        {"match": match, "route": {"cluster": cluster, "prefix_rewrite": admin_path}},
         {"match": {"prefix": "/"}, "direct_response": {"status": 404}},
     ]
     host = {"name": ADMIN_CLUSTER, "domains": ["*"], "routes": routes}

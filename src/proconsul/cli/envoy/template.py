@@ -35,6 +35,10 @@ def from_template(template: str, bootstrap: Bootstrap, usual: Mapping[str, Any])
         document: dict[str, Any] = json.loads(text, object_hook=translated)
         for cluster in document.get("static_resources", {}).get("clusters", ()):
             translated_cluster(cluster)
+        sinks = document.get("stats_sinks") or ()
+        if sinks:  # later templates put their own brackets around `.StatsSinksJSON`
+            nested = (sink if isinstance(sink, list) else [sink] for sink in sinks)
+            document["stats_sinks"] = [sink for group in nested for sink in group]
         ads = document.get("dynamic_resources", {}).get("ads_config")
         if ads and ads.get("transport_api_version") != "V3":
             document["dynamic_resources"] = usual["dynamic_resources"]
@@ -60,6 +64,7 @@ def _fields(bootstrap: Bootstrap, usual: Mapping[str, Any]) -> dict[str, Any]:
         "ProxyCluster": bootstrap.cluster,
         "ProxyID": bootstrap.proxy_id,
         "AdminAccessLogPath": bootstrap.admin_access_log,
+        "AdminAccessLogConfig": [json.dumps(log) for log in usual["admin"]["access_log"]],
         "AdminBindAddress": bootstrap.admin[0],
         "AdminBindPort": str(bootstrap.admin[1]),
         "LocalAgentClusterName": AGENT_CLUSTER,
@@ -71,6 +76,11 @@ def _fields(bootstrap: Bootstrap, usual: Mapping[str, Any]) -> dict[str, Any]:
         "StatsFlushInterval": usual.get("stats_flush_interval", ""),
         "TracingConfigJSON": section("tracing"),
         "Namespace": "",
+        "Partition": "",
+        "NodeName": "",
+        "StaticSecretsJSON": "",
+        "ProxySourceService": bootstrap.service,
+        "Datacenter": bootstrap.datacenter,
         "EnvoyVersion": bootstrap.envoy_version,
     }
 

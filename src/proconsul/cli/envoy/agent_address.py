@@ -1,0 +1,118 @@
+"""Finds out where Envoy reaches the agent's gRPC service, whether it speaks TLS, and which CAs it trusts."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+
+from proconsul.cli.client import ApiError, Client
+from proconsul.cli.envoy.bootstrap import AgentAddress, resolved
+from proconsul.cli.errors import CommandError, error_prefix
+from proconsul.config.goflags import Flag, Parsed, string_flag
+from proconsul.util.defaults import GRPC_PORT
+
+
+def grpc_flags() -> tuple[Flag, ...]:
+    """Returns the flags, whose defaults are in the environment."""
+    return (
+        string_flag(
+            "grpc-addr",
+            "The agent's gRPC address, as host:port, http(s)://host:port or unix:///path. Also set by"
+            " CONSUL_GRPC_ADDR.",
+            os.environ.get("CONSUL_GRPC_ADDR", ""),
+        ),
+        string_flag(
+            "grpc-ca-file",
+            "File of the CA that signed the agent's gRPC certificate, if not -ca-file. It turns on TLS"
+            " for a Unix socket. Also set by CONSUL_GRPC_CACERT.",
+            os.environ.get("CONSUL_GRPC_CACERT", ""),
+        ),
+        string_flag(
+            "grpc-ca-path",
+            "Like -grpc-ca-file, but a directory of certificates. Also set by CONSUL_GRPC_CAPATH.",
+            os.environ.get("CONSUL_GRPC_CAPATH", ""),
+        ),
+    )
+
+
+def find_grpc_address(flags: Parsed, agent: Client) -> AgentAddress:
+    """Returns the address in the flags, or else the one that the agent reports."""
+    address = str(flags["grpc-addr"]) or _served_address(agent)
+    scheme, separator, rest = address.partition("://")
+    if separator and scheme == "unix":
+        return AgentAddress(socket_path=rest, tls=_socket_has_tls(flags, agent))
+    host, port = resolved(rest if separator else address, "-grpc-addr")
+    tls = (scheme if separator else agent.settings.scheme).lower() == "https"
+    return AgentAddress(host, port, tls=tls)
+
+
+def _socket_has_tls(flags: Parsed, agent: Client) -> bool:
+    """Nomad forwards its socket to the TLS port if it uses HTTPS itself, unless it is given a port."""
+    if flags["grpc-ca-file"] or flags["grpc-ca-path"]:
+        return True
+    if agent.settings.scheme != "https":
+        return False
+    try:
+        return bool(flags["no-central-config"]) or next(iter(_ports(agent)), "") != "http://"
+    except ApiError:  # the token of a service may not read the agent
+        return True
+
+
+def _served_address(agent: Client) -> str:
+    """The agent serves gRPC on the same host as HTTP, which may not be 127.0.0.1."""
+    host = "" if agent.settings.scheme == "unix" else agent.settings.address.rpartition(":")[0]
+    try:
+        ports = _ports(agent)
+    except ApiError as error:
+        sys.stderr.write(f"==> Error connecting to Consul agent: {error}\n")
+        ports = {}
+    if not ports:
+        sys.stderr.write(f"    Defaulting to grpc port = {GRPC_PORT}\n")
+    scheme, port = next(iter(ports.items()), ("", GRPC_PORT))
+    return f"{scheme}{host or 'localhost'}:{port}"
+
+
+def _ports(agent: Client) -> dict[str, int]:
+    """Returns the agent's gRPC ports by scheme, the best first. Consul 1.8 reports no scheme."""
+    about = agent.get("/v1/agent/self") or {}
+    xds = (about.get("xDS") or {}).get("Ports") or {}
+    ports = {
+        "https://": xds.get("TLS"),
+        "http://": xds.get("Plaintext"),
+        "": (about.get("DebugConfig") or {}).get("GRPCPort"),
+    }
+    return {scheme: int(port) for scheme, port in ports.items() if port and int(port) > 0}
+
+
+def read_agent_authorities(flags: Parsed, agent: Client) -> str:
+    """Returns the CAs, as PEM text, that verify the agent's certificate. It warns if there are none."""
+    pem = read_authorities(flags["grpc-ca-file"], flags["grpc-ca-path"])
+    pem = pem or read_authorities(agent.settings.ca_file, agent.settings.ca_path)
+    if not pem:
+        sys.stderr.write(
+            "==> Envoy will send its token without verifying the agent's certificate: give the"
+            " agent's CA by -ca-file or CONSUL_CACERT\n"
+        )
+    return pem
+
+
+def read_authorities(file: str, directory: str) -> str:
+    """Returns the PEM text of the file, or else of the directory, or "" if neither is given.
+
+    Raises `CommandError` if it is empty, because Envoy would then trust every certificate.
+    """
+    if not (file or directory):
+        return ""
+    with error_prefix(f"cannot read {directory}", OSError):
+        paths = [Path(file)] if file else sorted(filter(Path.is_file, Path(directory).iterdir()))
+    pem = "\n".join(read_text(str(path)) for path in paths)
+    if not pem.strip():
+        raise CommandError(f"{file or directory} is empty: put the CA's certificate there")
+    return pem
+
+
+def read_text(path: str) -> str:
+    """Returns a file's content. Raises `CommandError` with its name."""
+    with error_prefix(f"cannot read {path}", OSError, UnicodeDecodeError):
+        return Path(path).read_text(encoding="utf-8")

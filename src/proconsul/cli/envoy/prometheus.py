@@ -1,0 +1,69 @@
+"""The flags that change the listener of `envoy_prometheus_bind_addr`: its path, its backend and TLS."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from proconsul.cli.envoy.agent_address import read_authorities
+from proconsul.cli.errors import CommandError
+from proconsul.config.goflags import Parsed, string_flag
+
+PROMETHEUS_FLAGS = (
+    string_flag(
+        "prometheus-scrape-path", "Path of the metrics at envoy_prometheus_bind_addr.", "/metrics"
+    ),
+    string_flag(
+        "prometheus-backend-port",
+        "Port on the host of -admin-bind whose /stats/prometheus is served instead of Envoy's.",
+    ),
+    string_flag("prometheus-cert-file", "Certificate with which the metrics are served over TLS."),
+    string_flag("prometheus-key-file", "Key of -prometheus-cert-file."),
+    string_flag(
+        "prometheus-ca-file", "File of the CA that verifies a scraper's certificate, if it has one."
+    ),
+    string_flag("prometheus-ca-path", "Like -prometheus-ca-file, but a directory of certificates."),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class PrometheusListener:
+    path: str
+    backend_port: int
+    """0 for Envoy's admin server."""
+    transport_socket: Mapping[str, Any] | None
+
+
+def parse_prometheus_flags(flags: Parsed) -> PrometheusListener:
+    """Raises `CommandError`, which names the flag."""
+    path, port = flags["prometheus-scrape-path"], flags["prometheus-backend-port"]
+    if not path.startswith("/"):
+        raise CommandError(f'-prometheus-scrape-path: "{path}" must begin with a slash')
+    if port and not (port.isdecimal() and 0 < int(port) < 65536):
+        raise CommandError(f'-prometheus-backend-port: "{port}" is not a port from 1 to 65535')
+    return PrometheusListener(path, int(port or 0), _transport_socket(flags))
+
+
+def _transport_socket(flags: Parsed) -> Mapping[str, Any] | None:
+    """Envoy reads the files itself, since they may exist only in its container."""
+    certificate, key = flags["prometheus-cert-file"], flags["prometheus-key-file"]
+    file, directory = flags["prometheus-ca-file"], flags["prometheus-ca-path"]
+    needed = (certificate, key, file or directory)
+    if not any(needed):
+        return None
+    if not all(needed):
+        raise CommandError(
+            "Must provide a CA (-prometheus-ca-file or -prometheus-ca-path) as well as"
+            " -prometheus-cert-file and -prometheus-key-file to enable TLS for prometheus metrics"
+        )
+    trusted = {"filename": file} if file else {"inline_string": read_authorities("", directory)}
+    pair = {"certificate_chain": {"filename": certificate}, "private_key": {"filename": key}}
+    context = {
+        "@type": "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext",
+        "common_tls_context": {
+            "tls_certificates": [pair],
+            "validation_context": {"trusted_ca": trusted},
+        },
+    }
+    return {"name": "envoy.transport_sockets.tls", "typed_config": context}
