@@ -169,7 +169,7 @@ CONFIG = [
          "connect_timeout": "15s", "failover": {"*": {"datacenters": ["dc2"]}}},
         {"Kind": "service-splitter", "Name": "web", "Splits": [{"Weight": 90, "ServiceSubset": "v1"}, {"Weight": 10, "Service": "db"}]},
         {"Kind": "service-router", "Name": "web", "Routes": [{"Match": {"HTTP": {"PathPrefix": "/x", "Header": [{"Name": "h", "Exact": "v"}], "Methods": ["GET"]}},
-         "Destination": {"Service": "db", "PrefixRewrite": "/y", "RequestTimeout": "3s", "NumRetries": 2}}]},
+         "Destination": {"Service": "db", "Namespace": "default", "PrefixRewrite": "/y", "RequestTimeout": "3s", "NumRetries": 2}}]},
         {"Kind": "ingress-gateway", "Name": "gw", "Listeners": [{"Port": 8080, "Protocol": "http", "Services": [{"Name": "web", "Hosts": ["a.b"]}]}]},
         {"Kind": "terminating-gateway", "Name": "term", "Services": [{"Name": "db", "SNI": "x"}]},
         {"Kind": "service-router", "Name": "tcp", "Routes": []}, {"Kind": "nonsense", "Name": "x"}, {"Name": "x"}, {"Kind": "service-defaults"},

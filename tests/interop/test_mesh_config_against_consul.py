@@ -79,7 +79,8 @@ GOOD: tuple[Any, ...] = (
      {"Match": {"HTTP": {"PathPrefix": "/x", "Methods": ["get", "put"], "Header": [{"Name": "a",
       "Exact": "b", "Invert": True}], "QueryParam": [{"Name": "q", "Present": True}]}},
       "Destination": {"Service": "api", "ServiceSubset": "v1", "PrefixRewrite": "/", "RequestTimeout":
-      "1m30s", "NumRetries": 3, "RetryOnConnectFailure": True, "RetryOnStatusCodes": [500, 503]}},
+      "1m30s", "NumRetries": 3, "RetryOnConnectFailure": True, "RetryOnStatusCodes": [500, 503],
+      "Namespace": "default"}},
      {"match": {"http": {"path_regex": "/r.*"}}, "destination": {"num_retries": "2"}}]},
     {"Kind": "ingress-gateway", "Name": "in", "TLS": {"Enabled": True}, "Listeners": [
      {"Port": 8080, "Protocol": "HTTP", "Services": [{"Name": "api", "Hosts": ["a.b", "*.c.d"]},

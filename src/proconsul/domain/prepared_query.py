@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Annotated
 
-from msgspec import field
+from msgspec import UNSET, UnsetType, field
 
 from proconsul.domain.acl.types import REDACTED
 from proconsul.domain.base import GoStruct, Int64, Uint64
 from proconsul.domain.bounds import size_of
 from proconsul.domain.catalog import CheckServiceNode
+from proconsul.domain.fields import Tag
 from proconsul.domain.options import QueryMeta, QueryOptions, QuerySource, WriteRequest
 from proconsul.domain.validate import check_node_meta
 from proconsul.util.goduration import parse_duration_ns
@@ -27,16 +29,30 @@ _FAILOVERS_MAX = 1024
 """How many calls one execution may cause. A query may name the same datacenter many times."""
 
 
+class QueryFailoverTarget(GoStruct, frozen=True, gc=False):
+    """A datacenter for a failover, as clients since Consul 1.14 may name it."""
+
+    datacenter: str = ""
+
+
 class QueryDatacenterOptions(GoStruct, frozen=True, gc=False):
     """The datacenters for a failover: first the `nearest_n`, then the named ones."""
 
     nearest_n: Int64 = 0
     datacenters: list[str] | None = None
+    targets: Annotated[
+        list[QueryFailoverTarget] | UnsetType | None, Tag.OMIT_EMPTY | Tag.AFTER_CONSUL_1_8
+    ] = UNSET
+
+    @property
+    def named(self) -> list[str]:
+        """The named datacenters, in either form."""
+        return self.datacenters or [target.datacenter for target in self.targets or ()]
 
     def among(self, nearest: Sequence[str]) -> list[str]:
         """Returns the datacenters to try, in order. `nearest` has all others, the nearest first."""
         chosen = nearest[: max(self.nearest_n, 0)]
-        named = [dc for dc in self.datacenters or () if dc in nearest and dc not in chosen]
+        named = [dc for dc in self.named if dc in nearest and dc not in chosen]
         return [*chosen, *named][:_FAILOVERS_MAX]
 
 
@@ -171,11 +187,21 @@ def query_problem(query: PreparedQuery) -> str | None:
         )
     if not service.service:
         return "Must provide a Service name to query"
-    if service.failover.nearest_n < 0:
-        return f"Bad NearestN '{service.failover.nearest_n}', must be >= 0"
-    if problem := check_node_meta(service.node_meta, allow_reserved=True):
-        return problem
-    return _ttl_problem(query.dns.ttl)
+    return (
+        _failover_problem(service.failover)
+        or check_node_meta(service.node_meta, allow_reserved=True)
+        or _ttl_problem(query.dns.ttl)
+    )
+
+
+def _failover_problem(failover: QueryDatacenterOptions) -> str | None:
+    if failover.nearest_n < 0:
+        return f"Bad NearestN '{failover.nearest_n}', must be >= 0"
+    if failover.targets and (failover.nearest_n or failover.datacenters):
+        return "Targets cannot be populated with NearestN or Datacenters"
+    if failover.targets and not all(failover.named):
+        return "Each of the failover's Targets must name a Datacenter"
+    return None
 
 
 def _ttl_problem(ttl: str) -> str | None:

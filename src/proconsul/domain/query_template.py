@@ -214,10 +214,14 @@ def _rewritten(service: ServiceQuery, change: Callable[[str, str], str]) -> Serv
 
     failover = service.failover
     datacenters = items(".Failover.Datacenters", failover.datacenters)
+    targets = failover.targets and [
+        replace(target, datacenter=single(f".Failover.Targets[{n}].Datacenter", target.datacenter))
+        for n, target in enumerate(failover.targets)
+    ]
     return replace(
         service,
         service=single(".Service", service.service),
-        failover=replace(failover, datacenters=datacenters),
+        failover=replace(failover, datacenters=datacenters, targets=targets),
         ignore_check_ids=items(".IgnoreCheckIDs", service.ignore_check_ids),
         near=single(".Near", service.near),
         tags=items(".Tags", service.tags),

@@ -166,7 +166,7 @@ def test_normalisation() -> None:
     assert made(PROXY | {"Name": ""}).name == "global"
     route = json_view(made(ROUTER))["Routes"][0]
     assert route["Match"]["HTTP"]["Methods"] == ["GET"]
-    assert route["Destination"]["Namespace"] == "default", "only beside methods, as in Consul"
+    assert "Namespace" not in route["Destination"]
     assert json_view(made(INGRESS))["Listeners"][0]["Protocol"] == "tcp"
 
 

@@ -7,8 +7,10 @@ import pytest
 from proconsul.domain.prepared_query import (
     PreparedQuery,
     QueryDatacenterOptions,
+    QueryFailoverTarget,
     QueryTemplateOptions,
     ServiceQuery,
+    query_problem,
 )
 from proconsul.domain.query_template import (
     CompiledTemplate,
@@ -49,6 +51,20 @@ def test_every_text_of_the_service_is_filled_in() -> None:
     assert service.node_meta == {"${k}": "geo-web-dc9"}
     assert service.service_meta == {"a": ""}
     assert rendered(compiled, "geo-x").service.service == ""
+
+
+def test_failover_targets_are_filled_in() -> None:
+    failover = QueryDatacenterOptions(targets=[QueryFailoverTarget("${name.suffix}")])
+    query = rendered(template(ServiceQuery("web", failover)), "geo-dc9")
+    assert query.service.failover.among(["dc2", "dc9"]) == ["dc9"]
+
+
+@pytest.mark.parametrize(("others", "target"), [(["dc2"], "dc3"), (None, "")])
+def test_targets_that_would_be_ignored_are_refused(others: list[str] | None, target: str) -> None:
+    failover = QueryDatacenterOptions(0, others, [QueryFailoverTarget(target)])
+    assert "Targets" in str(
+        query_problem(PreparedQuery(name="q", service=ServiceQuery("web", failover)))
+    )
 
 
 def test_names_are_bounded() -> None:

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from typing_extensions import override
 
 from proconsul.domain.base import GoStruct
-from proconsul.domain.config_entries.entry import DEFAULT_NAMESPACE, ConfigEntry
+from proconsul.domain.config_entries.entry import ConfigEntry
 from proconsul.domain.config_entries.headers import HeaderChanges
 from proconsul.domain.fields import Later, Tag
 from proconsul.domain.json_view import DurationString, LaterDuration
@@ -143,15 +143,12 @@ class ServiceRouterConfigEntry(ConfigEntry, frozen=True, gc=False):
 
 
 def _normal_route(route: ServiceRoute) -> ServiceRoute:
-    """Normalises a route. As in Consul, the namespace is added only to routes that match methods."""
+    """Puts the methods in upper case. Consul 1.8 also adds a namespace, which Terraform sees as drift."""
     http = route.match.http if route.match is not None else None
     if route.match is None or http is None or not http.methods:
         return route
     http = replace(http, methods=[method.upper() for method in http.methods])
-    destination = route.destination
-    if destination is not None and not destination.namespace:
-        destination = replace(destination, namespace=DEFAULT_NAMESPACE)
-    return replace(route, match=replace(route.match, http=http), destination=destination)
+    return replace(route, match=replace(route.match, http=http))
 
 
 def _match_problems(route: str, http: ServiceRouteHTTPMatch) -> Iterator[str]:

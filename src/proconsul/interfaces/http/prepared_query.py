@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import re
 from functools import partial
-from typing import Any
 
 from msgspec.structs import replace
 
 from proconsul.agent.cache_types import PREPARED_QUERY
 from proconsul.domain import prepared_query as q
 from proconsul.domain.errors import QUERY_NOT_FOUND
-from proconsul.domain.golang.parse import is_unset, parse_json, unknown_field
+from proconsul.domain.golang.parse import parse_json
 from proconsul.domain.json_decode import decode_struct
 from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest, QuerySource
@@ -76,34 +75,9 @@ async def _apply(api: HttpApi, req: ApiRequest, op: str, query: q.PreparedQuery)
     return await api.agent.rpc(methods.PREPARED_QUERY_APPLY, request)
 
 
-def _with_datacenters(query: Any) -> Any:
-    """Returns the query with `Datacenters` in place of the failover `Targets` of later clients.
-
-    Clients since Consul 1.14 may write datacenters as targets. Raises `GoDecodeError` for a target that
-    names a peer or a partition.
-    """
-    try:
-        service, failover = query["Service"], query["Service"]["Failover"]
-        if failover.get("Datacenters"):
-            return query
-        datacenters = []
-        for target in failover["Targets"]:
-            for key, value in target.items():
-                if key != "Datacenter" and not is_unset(key, value):
-                    raise unknown_field(key)
-            if not target["Datacenter"]:
-                return query
-            datacenters.append(target["Datacenter"])
-    except (KeyError, TypeError, AttributeError):  # it has none, or is refused when it is decoded
-        return query
-    rest = {name: value for name, value in failover.items() if name != "Targets"}
-    return {**query, "Service": {**service, "Failover": rest | {"Datacenters": datacenters}}}
-
-
 def _decode(body: bytes) -> q.PreparedQuery:
     with decode_errors("Request decode failed"):
-        value = _with_datacenters(parse_json(body))
-        return decode_struct(value, q.PreparedQuery)
+        return decode_struct(parse_json(body), q.PreparedQuery)
 
 
 async def _get(api: HttpApi, req: ApiRequest) -> Response:

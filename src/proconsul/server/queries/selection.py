@@ -68,7 +68,7 @@ class Selector:
         They stay if the query has no alternative, neither another proxy nor a failover.
         """
         others, failover = [row for row in rows if not is_terminating(row)], self._query.failover
-        has_alternative = others or failover.nearest_n > 0 or failover.datacenters
+        has_alternative = others or failover.nearest_n > 0 or failover.named
         return others if has_alternative and not any(map(self._is_healthy, behind)) else rows
 
     def _is_healthy(self, row: CheckServiceNode) -> bool:

@@ -172,6 +172,7 @@ def test_tokens_are_listed_by_service() -> None:
         for name in ("web", "db")
     ]
     agent.answers[methods.ACL_TOKEN_LIST] = r.ACLTokenListResponse(tokens=stubs, **META)
+    assert get(api, "/v1/acl/tokens?servicename=web&authmethod=a").status == 400
     shown = json.loads(get(api, "/v1/acl/tokens?servicename=web").body)
     assert [one["AccessorID"] for one in shown] == ["web"]
 
@@ -206,7 +207,7 @@ def test_a_query_fails_over_to_targets_that_are_datacenters(target: Any, status:
     body = json.dumps({"Name": "q", "Service": {"Service": "web", "Failover": failover}})
     assert asyncio.run(ask(api, "POST", "/v1/query", body)).status == status
     if status == 200:
-        assert agent.calls[-1][1].query.service.failover.datacenters == ["dc2"]
+        assert agent.calls[-1][1].query.service.failover.among(["dc3", "dc2"]) == ["dc2"]
 
 
 def test_leadership_is_handed_over() -> None:

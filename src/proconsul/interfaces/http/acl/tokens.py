@@ -31,6 +31,7 @@ from proconsul.interfaces.http.acl.endpoints import (
 )
 from proconsul.interfaces.http.acl.permissions import linked_rows
 from proconsul.interfaces.http.api import HttpApi
+from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
@@ -48,9 +49,14 @@ async def tokens(api: HttpApi, req: ApiRequest) -> Response:
         auth_method=req.first("authmethod"),
         **query_options(req, api.config),
     )
+    service = req.first("servicename")  # servers of Consul 1.8 do not know this filter
+    if service and (request.policy or request.role or request.auth_method):
+        raise bad_request(
+            "can only filter by one of policy, role, serviceName, or methodName at a time"
+        )
     out = await call_acl(api, methods.ACL_TOKEN_LIST, request)
     found = out.tokens or []
-    if service := req.first("servicename"):  # servers of Consul 1.8 do not know this filter
+    if service:
         found = [token for token in found if _is_of_service(token, service)]
     return api.json(req, Rows(found, json_view), api.meta(out))
 
