@@ -18,6 +18,7 @@ from proconsul.util.section import Section
 HOUR_NS = 3_600_000_000_000
 LEAF_TTL_NS = 72 * HOUR_NS
 INTERMEDIATE_TTL_NS = 8760 * HOUR_NS
+ROOT_TTL_NS = 87600 * HOUR_NS
 ROTATION_NS = 2160 * HOUR_NS
 LEAF_TTL_NS_MIN, LEAF_TTL_NS_MAX = HOUR_NS, 8760 * HOUR_NS
 INTERMEDIATE_TTL_NS_MIN = 3 * HOUR_NS
@@ -51,6 +52,7 @@ class AuthorityConfig(Section, frozen=True):
     private_key_bits: int = 256
     leaf_ttl_ns: int = LEAF_TTL_NS
     intermediate_ttl_ns: int = INTERMEDIATE_TTL_NS
+    root_ttl_ns: int = ROOT_TTL_NS
     rotation_ns: int = ROTATION_NS
     csr_per_second_max: float = CSR_PER_SECOND
     """How many leaves are signed per second. With 0, only `csr_concurrent_max` is the limit."""
@@ -69,6 +71,8 @@ def parse(raw: Mapping[str, Any] | None) -> AuthorityConfig:
         raise CaConfigError("must provide a private key when providing a root cert")
     if not found.skip_validate:
         _validate(found)
+    if not 0 < found.root_ttl_ns < 1 << 63:
+        raise CaConfigError("RootCertTTL must be positive, and at most 292 years")
     if found.private_key_bits > KEY_BITS_MAX:
         raise CaConfigError(f"PrivateKeyBits: at most {KEY_BITS_MAX} are allowed")
     return found
@@ -103,6 +107,7 @@ def _decoded(raw: Mapping[str, Any]) -> AuthorityConfig:
         intermediate_ttl_ns=as_duration(
             "IntermediateCertTTL", get("IntermediateCertTTL"), INTERMEDIATE_TTL_NS
         ),
+        root_ttl_ns=as_duration("RootCertTTL", get("RootCertTTL") or None, 0) or ROOT_TTL_NS,
         rotation_ns=as_duration("RotationPeriod", get("RotationPeriod"), ROTATION_NS),
         csr_per_second_max=_number("CSRMaxPerSecond", get("CSRMaxPerSecond"), CSR_PER_SECOND),
         csr_concurrent_max=int(_number("CSRMaxConcurrent", get("CSRMaxConcurrent"), 0)),
@@ -123,6 +128,8 @@ def _validate(config: AuthorityConfig) -> None:
         raise CaConfigError(
             f"Intermediate Cert TTL must be greater or equal than 3 * LeafCertTTL (>={least})."
         )
+    if config.root_ttl_ns < min(config.intermediate_ttl_ns, ROOT_TTL_NS):
+        raise CaConfigError("root cert TTL is set and is not greater than intermediate cert ttl")
     match config.private_key_type:
         case "ec":
             if config.private_key_bits not in _EC_BITS:

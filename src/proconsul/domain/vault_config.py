@@ -6,11 +6,10 @@ import re
 from collections.abc import Mapping
 from typing import Any, ClassVar
 
-from proconsul.domain.ca_config import HOUR_NS, CaConfigError, as_duration, as_flag, as_text
+from proconsul.domain.ca_config import CaConfigError, as_flag, as_text
 from proconsul.util.section import Section
 
 VAULT = "vault"
-ROOT_TTL_NS = 87600 * HOUR_NS
 _APPROLE_PARAMS = ("role_id", "secret_id", "role_id_file_path", "secret_id_file_path")
 
 
@@ -44,7 +43,6 @@ class VaultConfig(Section, frozen=True):
     root: Mount
     """Its path may be empty in a secondary."""
     intermediate: Mount
-    root_ttl_ns: int
 
 
 def parse_vault(raw: Mapping[str, Any] | None, *, needs_root: bool = False) -> VaultConfig:
@@ -67,8 +65,7 @@ def parse_vault(raw: Mapping[str, Any] | None, *, needs_root: bool = False) -> V
         )
     if fields.get("privatekey") or fields.get("rootcert"):
         raise CaConfigError("Vault keeps the root and its key: remove PrivateKey and RootCert")
-    ttl_ns = as_duration("RootCertTTL", fields.get("rootcertttl") or None, ROOT_TTL_NS)
-    return VaultConfig(access=access, root=root, intermediate=intermediate, root_ttl_ns=ttl_ns)
+    return VaultConfig(access=access, root=root, intermediate=intermediate)
 
 
 def approle_params(raw: Mapping[str, Any]) -> dict[str, str]:

@@ -30,7 +30,7 @@ from proconsul.pki.certificates import (
     uris_of,
 )
 
-ROOT_DAYS = 3650
+ROOT_LIFETIME = timedelta(days=3650)
 CROSS_SIGNED = timedelta(days=7)
 """The minimum validity of a cross-signed root, while some leaves are only verified with the old root."""
 BACKDATE = timedelta(minutes=1)
@@ -64,15 +64,20 @@ class Subject:
         )
 
 
-def create_root(trust: SigningId, name: str, key: PrivateKey, serial: int, now: datetime) -> str:
-    """Returns a self-signed root (PEM) for the trust domain, valid for ten years from `now` (UTC)."""
+def create_root(
+    trust: SigningId,
+    name: str,
+    key: PrivateKey,
+    serial: int,
+    now: datetime,
+    lifetime: timedelta = ROOT_LIFETIME,
+) -> str:
+    """Returns a self-signed root (PEM) for the trust domain, valid from `now` (UTC)."""
     public = key.public_key()
     own_id = key_id(public)
     subject = common_name(name)
     builder = (
-        new_builder(
-            subject, subject, public, serial, now - BACKDATE, now + timedelta(days=ROOT_DAYS)
-        )
+        new_builder(subject, subject, public, serial, now - BACKDATE, now + lifetime)
         .add_extension(_uri_names([trust.uri]), critical=False)
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         .add_extension(key_usage(is_ca=True), critical=True)

@@ -7,8 +7,10 @@ locals {
       TransparentProxy = {}
     }
     "mesh/mesh" = {
-      TLS  = { Incoming = { TLSMinVersion = "TLSv1_3" } }
-      HTTP = { SanitizeXForwardedClientCert = true }
+      AllowEnablingPermissiveMutualTLS = true
+      TransparentProxy                 = { MeshDestinationsOnly = true }
+      TLS                              = { Incoming = { TLSMinVersion = "TLSv1_3" } }
+      HTTP                             = { SanitizeXForwardedClientCert = true }
     }
     "jwt-provider/issuer" = {
       Issuer           = "https://issuer.example"
@@ -19,6 +21,8 @@ locals {
   }
   second = {
     "service-defaults/shop"  = { Protocol = "http", TransparentProxy = {} }
+    "service-defaults/bank"  = { Destination = { Addresses = ["bank.example"], Port = 443 }, TransparentProxy = {} }
+    "service-defaults/old"   = { Mode = "transparent", MutualTLSMode = "permissive", TransparentProxy = { DialedDirectly = true } }
     "service-resolver/shop"  = { ConnectTimeout = "3s", Failover = { "*" = { Datacenters = ["dc2"] } } }
     "service-resolver/store" = { Redirect = { Service = "shop" } }
     "service-splitter/shop"  = { Splits = [{ Weight = 66.67 }, { Weight = 33.33, Service = "next", RequestHeaders = {} }] }

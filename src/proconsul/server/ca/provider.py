@@ -160,7 +160,8 @@ class CaProvider(Struct, frozen=True):
             certs.check_root(config.root_cert, key_pem)
             return key_pem, config.root_cert
         name = authority_common_name(compact_id(), self.trust.cluster_id, primary=True)
-        return key_pem, x509.create_root(self.trust, name, key, serial, now)
+        lifetime = timedelta(seconds=config.root_ttl_ns / 1e9)
+        return key_pem, x509.create_root(self.trust, name, key, serial, now, lifetime)
 
     async def new_intermediate(self, root_pem: str, sign: Sign) -> ca.CAConsulProviderState:
         """Creates a key and has it certified. The caller saves the state. Raises `ProconsulError`."""

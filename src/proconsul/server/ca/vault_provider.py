@@ -75,7 +75,7 @@ class VaultProvider(CaProvider, frozen=True):
     async def generate_root(self) -> str:
         """Creates a root in Vault, and returns it."""
         await load("proconsul.pki.ca")
-        ttl = f"{self.vault.root_ttl_ns // 10**9}s"
+        ttl = f"{self.config.root_ttl_ns // 10**9}s"
         body = {**self._names(is_root=True), **self._key_type(), "ttl": ttl}
         await self._write_mounted(self.vault.root, ttl, "root/generate/internal", body)
         return await self.read_root()

@@ -382,3 +382,15 @@ def test_settings_that_somebody_else_has_changed() -> None:
         assert len(primary.root_ids) == 3, "one after the other"
 
     run(test())
+
+
+def test_a_new_root_lives_for_the_root_cert_ttl() -> None:
+    async def test() -> None:
+        primary = await made_primary()
+        with pytest.raises(ProconsulError, match="root cert TTL"):
+            await primary.rotate(RootCertTTL="100h")
+        await primary.rotate(PrivateKey=key_pem_of(generate()), RootCertTTL="9600h")
+        root = load_certificate(primary.ca.active_root().root_cert)
+        assert (root.not_valid_after_utc - root.not_valid_before_utc).days == 400
+
+    run(test())
