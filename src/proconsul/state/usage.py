@@ -24,7 +24,7 @@ def usage(t: Tables) -> ServiceUsage:
     kinds = {kind: len(rows) for kind, rows in t.service_kinds.items()}
     instances = sum(map(len, t.service_names.values()))
     in_mesh = sum(map(len, t.connect_names.values()))  # proxies, and services without one
-    mesh = {kind: kinds.get(kind, 0) for kind in _MESH_KINDS}
+    mesh = {kind: kinds.get(kind, 0) for kind in ("api-gateway", *_MESH_KINDS)}
     mesh["connect-native"] = max(in_mesh - mesh[CONNECT_PROXY], 0)
     servers = len(t.service_names.get(CONSUL_SERVICE, ()))
     return ServiceUsage(
