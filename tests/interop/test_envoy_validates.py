@@ -13,6 +13,7 @@ from proxy_support import chain_of
 from proconsul.domain.catalog import ExposePath, ServiceName
 from proconsul.domain.config_entries import kinds
 from proconsul.domain.config_entries.ingress_tls import GatewayTLSConfig
+from proconsul.domain.config_entries.jwt_provider import JSONWebKeySet, LocalJWKS
 from proconsul.domain.config_entries.kinds import (
     IngressGatewayConfigEntry,
     IngressListener,
@@ -31,7 +32,9 @@ from proconsul.envoy.mesh_gateway import (
     RemoteDatacenter,
     mesh_gateway_resources,
 )
+from proconsul.envoy.options import ProxyOptions, apply_options
 from proconsul.envoy.rbac import ServiceAccess
+from proconsul.envoy.resources import ResourceSet
 from proconsul.envoy.sidecar import SidecarSnapshot, sidecar_resources
 from proconsul.envoy.terminating_gateway import (
     ExternalService,
@@ -141,6 +144,27 @@ def test_sidecars_and_the_other_gateways_get_valid_resources(tmp_path: Path, pro
         assert resources == make(snapshot, Assembly())
         assert resources.problems == ()
         assert validation_errors(resources, tmp_path) == ""
+
+
+def test_a_listener_whose_jwt_keys_are_missing_has_a_valid_fallback(tmp_path: Path) -> None:
+    files = TestAuthority(tmp_path).issue("web", ["web.example"])
+    leaf = Leaf("web", Path(files.certificate).read_text(), Path(files.key).read_text())
+    trust, bind = Trust("t.consul", leaf.chain_pem), Bind("public", "127.0.0.1", 1)
+    keys = JSONWebKeySet(local=LocalJWKS(filename=str(tmp_path / "missing.json")))
+    provider = kinds.JWTProviderConfigEntry(name="login", json_web_key_set=keys).normalize()
+    access = ServiceAccess({}, others=True, providers=(provider,))
+    external = ExternalService(GatewayService(), leaf, "http", access, {"": ()})
+    gateway = TerminatingGatewaySnapshot("dc1", trust, (bind,), (external,))
+    sidecar = SidecarSnapshot(trust, leaf, bind, ClusterEndpoint("::1", 80), "http", access)
+    options = ProxyOptions(headers_kb_max=96)
+    for resources in (
+        terminating_gateway_resources(gateway, Assembly()),
+        apply_options(sidecar_resources(sidecar, Assembly()), options, Assembly()),
+    ):
+        assert "missing.json" in validation_errors(resources, tmp_path)
+        every = (resource for named in resources.by_type.values() for resource in named.values())
+        fallbacks = ResourceSet.of(resource.fallback or resource for resource in every)
+        assert validation_errors(fallbacks, tmp_path) == ""
 
 
 def test_every_type_of_resource_is_checked(tmp_path: Path) -> None:

@@ -8,9 +8,14 @@ from __future__ import annotations
 
 from base64 import b64decode
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
+from envoy.config.listener.v3.listener_pb2 import Listener
 from envoy.extensions.filters.http.jwt_authn.v3 import config_pb2
+from envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 import (
+    HttpConnectionManager,
+)
 
 from proconsul.domain.config_entries import jwt_provider as p
 from proconsul.domain.intention_permissions import IntentionJWTRequirement
@@ -18,7 +23,7 @@ from proconsul.envoy import clusters, tls
 from proconsul.envoy.assembly import Part
 from proconsul.envoy.clusters import duration
 from proconsul.envoy.endpoints import ClusterEndpoint, Priority, assignment
-from proconsul.envoy.resources import XdsResource, pack
+from proconsul.envoy.resources import XdsResource, edit_configs, pack
 
 JWT_FILTER = "envoy.filters.http.jwt_authn"
 SYSTEM_ROOTS = "/etc/ssl/certs/ca-certificates.crt"
@@ -42,6 +47,27 @@ def jwt_filter(providers: Sequence[p.JWTProviderConfigEntry]) -> dict[str, Any]:
         rules=[{"match": {"prefix": ""}, "requires": every}],
     )
     return {"name": JWT_FILTER, "typed_config": pack(settings)}
+
+
+def with_keyless_fallback(resource: XdsResource) -> XdsResource:
+    """Returns the listener with a fallback in which providers with local keys accept no token.
+
+    Envoy rejects a whole listener if it cannot load such keys. It would then keep the earlier intentions of
+    all TCP services on that listener.
+    """
+    if JWT_FILTER.encode() not in resource.body:
+        return resource
+    listener = Listener.FromString(resource.body)
+    unreachable = {"uri": "http://keys.invalid/", "cluster": "no~keys", "timeout": duration(1)}
+    filters = (filter_ for chain in listener.filter_chains for filter_ in chain.filters)
+    for manager in edit_configs(filters, HttpConnectionManager):
+        for settings in edit_configs(manager.http_filters, config_pb2.JwtAuthentication):
+            for provider in settings.providers.values():
+                if provider.HasField("local_jwks"):
+                    # The provider must stay, because it removes forged payload headers.
+                    provider.remote_jwks.CopyFrom(config_pb2.RemoteJwks(http_uri=unreachable))
+    fallback = XdsResource.of(resource.name, listener)
+    return resource if fallback == resource else replace(resource, fallback=fallback)
 
 
 def token_condition(required: IntentionJWTRequirement) -> dict[str, Any]:

@@ -6,7 +6,6 @@ JSON. A proxy without such settings skips this step.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Any
 
@@ -39,7 +38,7 @@ from proconsul.envoy.resources import (
     ResourceSet,
     ResourceTooLargeError,
     XdsResource,
-    encode,
+    edit_configs,
 )
 from proconsul.envoy.settings import Settings
 
@@ -129,17 +128,18 @@ def _listener(resource: XdsResource, options: ProxyOptions) -> XdsResource:
     listener = Listener.FromString(resource.body)
     for chain in (*listener.filter_chains, listener.default_filter_chain):
         is_from_mesh = False
-        for context in _edit([chain.transport_socket], DownstreamTlsContext):
+        for context in edit_configs([chain.transport_socket], DownstreamTlsContext):
             is_from_mesh = tls.is_mutual(context)
             if is_from_mesh and options.incoming_tls:
                 tls.restrict(context, options.incoming_tls)
-        for manager in _edit(chain.filters, HttpConnectionManager):
+        for manager in edit_configs(chain.filters, HttpConnectionManager):
             _set_fetch_timeout(manager.rds.config_source, options)
             if options.headers_kb_max:
                 manager.max_request_headers_kb.value = options.headers_kb_max
             if is_from_mesh and options.http:
                 _set_incoming_http(manager, options.http)
-    return XdsResource.of(resource.name, listener)
+    fallback = resource.fallback and _listener(resource.fallback, options)
+    return replace(XdsResource.of(resource.name, listener), fallback=fallback)
 
 
 def _set_incoming_http(manager: Any, http: MeshHttpConfig) -> None:
@@ -165,9 +165,9 @@ def _observed(resource: XdsResource, logs: AccessLogs | None, tracing: Any) -> P
     if logs and not logs.disable_listener_logs:
         listener.access_log.append(access_log(logs, of_listener=True))
     for chain in chains:
-        for proxy in _edit(chain.filters, TcpProxy):
+        for proxy in edit_configs(chain.filters, TcpProxy):
             proxy.access_log.extend(loggers)
-        for manager in _edit(chain.filters, HttpConnectionManager):
+        for manager in edit_configs(chain.filters, HttpConnectionManager):
             manager.access_log.extend(loggers)
             if tracing is not None:
                 manager.tracing.CopyFrom(tracing)
@@ -177,7 +177,7 @@ def _observed(resource: XdsResource, logs: AccessLogs | None, tracing: Any) -> P
 def _cluster(resource: XdsResource, options: ProxyOptions) -> Part:
     cluster = Cluster.FromString(resource.body)
     matches = (match.transport_socket for match in cluster.transport_socket_matches)
-    for context in _edit([cluster.transport_socket, *matches], UpstreamTlsContext):
+    for context in edit_configs([cluster.transport_socket, *matches], UpstreamTlsContext):
         if tls.is_mutual(context) and options.outgoing_tls:
             tls.restrict(context, options.outgoing_tls)
     for option in cluster.upstream_bind_config.socket_options:
@@ -196,12 +196,3 @@ def _validating_routes(resource: XdsResource) -> Part:
     routes = RouteConfiguration.FromString(resource.body)
     routes.validate_clusters.value = True
     yield XdsResource.of(resource.name, routes)
-
-
-def _edit(extensions: Iterable[Any], type_: Any) -> Iterator[Any]:
-    """Yields each `typed_config` of this type, and writes it back after the body of the caller's loop."""
-    for extension in extensions:
-        if extension.typed_config.Is(type_.DESCRIPTOR):
-            message = type_.FromString(extension.typed_config.value)
-            yield message
-            extension.typed_config.value = encode(message)

@@ -121,3 +121,12 @@ def pack(message: Any) -> any_pb2.Any:
         type_url=TYPE_PREFIX + message.DESCRIPTOR.full_name,
         value=encode(message),
     )
+
+
+def edit_configs(extensions: Iterable[Any], type_: Any) -> Iterator[Any]:
+    """Yields each `typed_config` of this type, and writes it back after the body of the caller's loop."""
+    for extension in extensions:
+        if extension.typed_config.Is(type_.DESCRIPTOR):
+            message = type_.FromString(extension.typed_config.value)
+            yield message
+            extension.typed_config.value = encode(message)

@@ -26,6 +26,7 @@ from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.escape_hatches import parse_resource
 from proconsul.envoy.http import http_filter, routes_resource, single_route
 from proconsul.envoy.inbound import Inbound, add_inbound, caller_check, connection_guard
+from proconsul.envoy.jwt import with_keyless_fallback
 from proconsul.envoy.listeners import (
     Bind,
     inspecting_listener,
@@ -204,7 +205,7 @@ def _public_listener(
             chain.filters.insert(0, network_filter("connection_limit", limit))
     if is_balanced:
         listener.connection_balance_config.exact_balance.SetInParent()
-    yield XdsResource.of(bind.listener, listener)
+    yield with_keyless_fallback(XdsResource.of(bind.listener, listener))
 
 
 def _custom_public_listener(inbound: Inbound, config: Mapping[str, Any] | None) -> Part:

@@ -17,6 +17,7 @@ from proconsul.envoy.assembly import Assembly, Part
 from proconsul.envoy.balancing import balance_cluster
 from proconsul.envoy.endpoints import ClusterEndpoint, Priority
 from proconsul.envoy.inbound import Inbound, add_inbound
+from proconsul.envoy.jwt import with_keyless_fallback
 from proconsul.envoy.listeners import SERVICE_ATTEMPTS_MAX, Bind, gateway_listeners
 from proconsul.envoy.names import SHADOWED, is_valid_sni, service_sni, service_statistics
 from proconsul.envoy.rbac import ServiceAccess
@@ -78,8 +79,12 @@ def terminating_gateway_resources(
                 balancer=service.balancer,
             )
     chains = _add_inbounds(assembly, inbounds.values())
-    assembly.add("the listener", gateway_listeners, snapshot.binds, "terminating_gateway", chains)
+    assembly.add("the listener", _listeners, snapshot.binds, chains)
     return assembly.finish()
+
+
+def _listeners(binds: Iterable[Bind], chains: list[bytes]) -> Part:
+    yield from map(with_keyless_fallback, gateway_listeners(binds, "terminating_gateway", chains))
 
 
 def _add_inbounds(assembly: Assembly, inbounds: Iterable[Inbound]) -> list[bytes]:

@@ -115,10 +115,15 @@ def _dialed(host: str, port: int = 0) -> Dialed:
 def _granted(claims: Iterable[_Claim], inputs: ProxyInputs) -> Iterator[_Claim]:
     """Yields at most one claim for an address, so that no service can take over the calls for another."""
     by_address: dict[Dialed, list[_Claim]] = {}
+    by_host: dict[str, list[_Claim]] = {}
     for claim in claims:
         by_address.setdefault(claim.dialed, []).append(claim)
+        by_host.setdefault(claim.dialed.host, []).append(claim)
     for dialed, rivals in sorted(by_address.items()):
-        host, services = dialed.host, sorted({claim.service for claim in rivals})
+        host = dialed.host
+        # A claim for all ports overlaps with each claim for a single port.
+        overlapping = by_address.get(Dialed(host), []) if dialed.port else by_host[host]
+        services = sorted({claim.service for claim in (*rivals, *overlapping)})
         name = f"the address {host} of {' and '.join(services)}"
         if assigned := [claim for claim in rivals if claim.is_assigned]:
             yield assigned[0]

@@ -10,6 +10,8 @@ from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.fields import Tag
 from proconsul.util.address import is_ip
 
+ADDRESSES_MAX = 256
+"""Each address needs a cluster in every caller, and a part of the listener that all its upstreams share."""
 _HOST_NAME = re.compile(r"(?=.{1,253}\Z)[\w-]{1,63}(\.[\w-]{1,63})*\.?", re.ASCII)
 
 
@@ -25,6 +27,9 @@ class DestinationConfig(GoStruct, frozen=True, gc=False):
         """Yields what is wrong with the destination."""
         if not self.addresses:
             yield "Destination must contain at least one valid address"
+        elif len(self.addresses) > ADDRESSES_MAX:
+            yield f"Destination has more than {ADDRESSES_MAX} addresses: divide it into several services"
+            return
         seen: dict[str, str] = {}
         for address in self.addresses or ():
             if "%" in address or not (is_ip(address) or _HOST_NAME.fullmatch(address)):

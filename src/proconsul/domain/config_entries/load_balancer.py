@@ -11,6 +11,8 @@ from proconsul.util.goquote import go_quote as quote
 
 RING_SIZE_MAX = 8 << 20
 """Envoy's limit, and its default for the maximum."""
+MINIMUM_RING_SIZE_MAX, CHOICE_COUNT_MAX = 1 << 18, 1024
+"""Callers and shared gateways spend memory on each entry of a ring, and time on each choice of a request."""
 _HASHING = ("ring_hash", "maglev")
 _POLICIES = ("round_robin", "least_request", "random", *_HASHING)
 _FIELDS = ("header", "cookie", "query_parameter")
@@ -100,11 +102,13 @@ class LoadBalancer(GoStruct, frozen=True, gc=False):
                 <= RING_SIZE_MAX
             ):
                 yield f"{bad}: MinimumRingSize <= MaximumRingSize <= {RING_SIZE_MAX} must hold"
+            elif ring.minimum_ring_size > MINIMUM_RING_SIZE_MAX:
+                yield f"{bad}: MinimumRingSize must be at most {MINIMUM_RING_SIZE_MAX}"
         if least := self.least_request_config:
             if self.policy != "least_request":
                 yield f"{bad}. LeastRequestConfig specified for incompatible load balancing policy {policy}"
-            if least.choice_count == 1:
-                yield f"{bad}: ChoiceCount must be at least 2"
+            if least.choice_count == 1 or least.choice_count > CHOICE_COUNT_MAX:
+                yield f"{bad}: ChoiceCount must be at least 2, and at most {CHOICE_COUNT_MAX}"
         if self.hash_policies and not self.is_hash_based:
             yield f"{bad}: HashPolicies specified for non-hash-based Policy: {policy}"
         for at, hashed in enumerate(self.hash_policies or ()):

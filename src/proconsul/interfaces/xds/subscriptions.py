@@ -103,12 +103,15 @@ class Subscriptions:
 
     def _with_fallbacks(self, listeners: Mapping[str, XdsResource]) -> dict[str, XdsResource]:
         """Also forgets the refusals of listeners that have changed since."""
-        self._refused_listeners &= {listener.version for listener in listeners.values()}
-        return dict(listeners) | {
-            name: listener.fallback
-            for name, listener in listeners.items()
-            if listener.fallback and listener.version in self._refused_listeners
-        }
+        chosen, refused = dict(listeners), set[str]()
+        for name in listeners:
+            while (
+                listener := chosen[name]
+            ).fallback and listener.version in self._refused_listeners:
+                refused.add(listener.version)
+                chosen[name] = listener.fallback
+        self._refused_listeners = refused
+        return chosen
 
     @property
     def is_idle(self) -> bool:

@@ -18,7 +18,7 @@ from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.config_entries.service_defaults import protocol_of
 from proconsul.domain.discovery_chain.graph import HTTP_PROTOCOLS
-from proconsul.domain.intention import Intention, completed
+from proconsul.domain.intention import ALLOW, Intention, completed
 from proconsul.domain.intention_entries import source_of
 from proconsul.domain.messages import MessageType
 from proconsul.runtime.workers import compute
@@ -116,6 +116,16 @@ def _check_spelling(store: Store, entry: c.ServiceIntentionsConfigEntry) -> None
             )
 
 
+def _require_no_bound_rows(store: Store, entry: c.ServiceIntentionsConfigEntry) -> None:
+    """Without this check, deleting the last source would let other callers in without the entry's JWT."""
+    for row in store.intentions.stored().value.rows:
+        if row.destination_name == entry.name and row.action == ALLOW:
+            raise RequestError(
+                f"the JWT of the service-intentions {go_quote(entry.name)} also applies to "
+                f"{go_quote(row.source_name)}: add that source to the entry, or delete the whole entry"
+            )
+
+
 async def change_source(
     context: ServerContext, intention: Intention, authorizer: Authorizer, *, delete: bool
 ) -> None:
@@ -135,6 +145,8 @@ async def change_source(
     entry = replace(entry, sources=sources, namespace=intention.destination_namespace)
     if problem := excess_in_entry(entry):
         raise RequestError(problem)
+    if not sources and entry.jwt and entry.jwt.providers:
+        _require_no_bound_rows(context.store, entry)
     op = c.UPSERT if sources else c.DELETE
     request = ConfigEntryRequest(op, context.datacenter, entry.normalize())
     if not delete:

@@ -87,6 +87,18 @@ def test_start_sends_each_kind_as_it_is_asked_for() -> None:
     assert names(second) == [("ClusterLoadAssignment", ["a"], [])]
 
 
+def test_each_refusal_of_a_listener_brings_its_next_fallback() -> None:
+    subscriptions, listener = connected({}), XdsResource(LISTENER, "listener", "no keys", b"")
+    for version in ("no logs", "whole"):
+        listener = XdsResource(LISTENER, "listener", version, b"", fallback=listener)
+    subscriptions.update(ResourceSet.of([listener]))
+    for version in ("whole", "no logs", "no keys"):
+        (response,) = subscriptions.poll(0)
+        assert response.resources[0].version == version
+        handle(subscriptions, DeltaRequest(LISTENER, nonce=response.nonce, error="refused"))
+    assert subscriptions.poll(0) == []
+
+
 def test_an_empty_start_is_answered_once() -> None:
     subscriptions = Subscriptions()
     subscriptions.update(target({}, "1"))

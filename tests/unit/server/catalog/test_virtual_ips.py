@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from ipaddress import ip_address
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from server_support import running, server_config
 
+from proconsul.agent.proxies.transparent import _Claim, _granted
 from proconsul.domain import virtual_ips as v
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
+from proconsul.envoy.transparent import Dialed
 from proconsul.rpc import methods
 from proconsul.server.catalog import virtual_ips
 from proconsul.server.server import Server
@@ -29,6 +32,17 @@ def test_a_collision_moves_the_newcomer_only() -> None:
     assert ip_address(table["new"].address) in v.VIRTUAL_NETWORK
 
 
+@pytest.mark.parametrize(("port", "granted"), [(0, []), (443, []), (80, ["other", "payments"])])
+def test_no_service_takes_over_the_address_of_a_destination(port: int, granted: list[str]) -> None:
+    target: Any = None
+    inputs: Any = SimpleNamespace(leave_out=lambda _name, _reason: None)
+    claims = [
+        _Claim(Dialed("10.0.0.1", 443), "payments", target),
+        _Claim(Dialed("10.0.0.1", port), "other", target),
+    ]
+    assert [claim.service for claim in _granted(claims, inputs)] == granted
+
+
 @pytest.mark.parametrize(
     ("fields", "error"),
     [
@@ -39,6 +53,7 @@ def test_a_collision_moves_the_newcomer_only() -> None:
         ({"Destination": {"Addresses": ["*.com"], "Port": 1}}, "without wildcards"),
         ({"Destination": {"Addresses": ["a.b", "A-b"], "Port": 1}}, "Duplicate"),
         ({"Destination": {"Addresses": ["a"]}}, "Invalid Port"),
+        ({"Destination": {"Addresses": [f"a{n}" for n in range(257)], "Port": 1}}, "more than 256"),
     ],
 )
 def test_invalid_settings_are_refused(fields: dict[str, Any], error: str) -> None:

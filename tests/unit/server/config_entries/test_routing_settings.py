@@ -8,6 +8,7 @@ import pytest
 from endpoint_support import may
 from why_support import TwoDatacenters, to_api
 
+from proconsul.domain import intention as ixn
 from proconsul.domain import mesh_requests as m
 from proconsul.domain.base import decode, encode
 from proconsul.domain.config_entries.forms import from_map, make
@@ -94,6 +95,8 @@ def test_an_entry_comes_back_as_it_was_written(written: dict[str, Any], later: s
         (balancer("fastest"), "is not supported"),
         (balancer("random", HashPolicies=[{"SourceIP": True}]), "non-hash-based"),
         (balancer("ring_hash", RingHashConfig={"MinimumRingSize": 1 << 24}), "MaximumRingSize"),
+        (balancer("ring_hash", RingHashConfig={"MinimumRingSize": 1 << 23}), "at most 262144"),
+        (balancer("least_request", LeastRequestConfig={"ChoiceCount": 1 << 31}), "at most 1024"),
         (ingress({"TLSMinVersion": "1.3"}), "no matching TLS version"),
         (ingress({"SDS": {"ClusterName": "a"}}), "CertResource is required"),
         (ingress({}, RequestHeaders={"Remove": ["a"]}), "only valid for http"),
@@ -170,6 +173,13 @@ def test_a_provider_exists_as_long_as_it_is_named(mesh: TwoDatacenters) -> None:
     other = from_map(entry("service-intentions", JWT={"Providers": [{"Name": "a"}]}, Sources=WEB))
     with pytest.raises(ProconsulError, match="Provider does not exist"):
         mesh.dc1.call(methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest("", "dc1", other))
+
+
+def test_deleting_one_caller_does_not_lift_the_jwt_from_another(mesh: TwoDatacenters) -> None:
+    rows = mesh.dc1.call(methods.INTENTION_MATCH, MATCH).matches[0]
+    (web,) = (ixn.Intention(id=row.id) for row in rows if row.source_name == "web")
+    with pytest.raises(ProconsulError, match='also applies to "older"'):
+        mesh.dc1.call(methods.INTENTION_APPLY, ixn.IntentionRequest(op=ixn.DELETE, intention=web))
 
 
 def test_mesh_why_knows_that_a_token_is_needed(mesh: TwoDatacenters) -> None:
