@@ -13,14 +13,22 @@ import threading
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from typing import Any
 
 import grpc
 from envoy.extensions.transport_sockets.tls.v3.secret_pb2 import Secret
 from envoy.service.discovery.v3.discovery_pb2 import DiscoveryRequest, DiscoveryResponse
 
 _calls: Counter[str] = Counter()
+
+
+class Server(ThreadingHTTPServer):
+    def finish_request(self, request: Any, client_address: Any) -> None:
+        with suppress(OSError):  # Envoy resets connections, and a traceback in a log fails the test
+            super().finish_request(request, client_address)
 
 
 class Application(SimpleHTTPRequestHandler):
@@ -62,10 +70,10 @@ def serve(http_port: int, https_port: int, sds_port: int) -> None:
     sds.start()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain("cert.pem", "key.pem")
-    files = ThreadingHTTPServer(("127.0.0.1", https_port), SimpleHTTPRequestHandler)
+    files = Server(("127.0.0.1", https_port), SimpleHTTPRequestHandler)
     files.socket = context.wrap_socket(files.socket, server_side=True)
     threading.Thread(target=files.serve_forever, daemon=True).start()
-    ThreadingHTTPServer(("127.0.0.1", http_port), Application).serve_forever()
+    Server(("127.0.0.1", http_port), Application).serve_forever()
 
 
 if __name__ == "__main__":
