@@ -8,9 +8,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import mesh_ca_support
 import pytest
 from acl_support import MASTER, acl_ready, acls, call, call_json
-from agent_support import OURS, Agents, until
+from agent_support import OURS, THEIRS, Agents, needs_consul, until
 from authority_support import Datacenter, accepted, made_primary, made_secondary, run
 from login_support import may_register
 from msgspec.structs import replace
@@ -24,7 +25,7 @@ from proconsul.server.ca.vault_upkeep import maintain_keys
 from proconsul.testing.certs import TestAuthority
 from proconsul.testing.ports import free_port
 
-pytestmark = [pytest.mark.peer, pytest.mark.timeout(300)]
+pytestmark = [*needs_consul, pytest.mark.timeout(300)]
 
 STORAGE_RULES = """
 key_prefix "vault/" { policy = "write" }
@@ -196,3 +197,16 @@ def test_vault_stores_its_data_fails_over_and_hands_out_tokens(tmp_path: Path) -
             until(lambda: ports("active") == [second.port], 120)
             second.call("sys/leases/revoke", lease_id=lease["lease_id"], sync=True)
             assert call(server, "GET", "/v1/acl/token/self", token=lease["data"]["token"])[0] == 403
+
+
+def test_a_secondary_of_consul_follows_a_root_in_vault(vault: Vault, tmp_path: Path) -> None:
+    connect = {"enabled": True, "ca_provider": "vault", "ca_config": vault.ca_config("e", "e1")}
+    with contextlib.closing(Agents(tmp_path)) as agents:
+        one = agents.server(OURS, "s1", primary_datacenter="dc1", connect=connect)
+        root = until(lambda: one.get("/v1/connect/ca/roots")["Roots"])[0]["RootCert"]
+        in_dc2 = {"datacenter": "dc2", "primary_datacenter": "dc1", "retry_join_wan": [one.address]}
+        two = agents.server(THEIRS, "s2", connect={"enabled": True}, **in_dc2)
+        until(lambda: two.get("/v1/connect/ca/roots")["Roots"])
+        assert mesh_ca_support.accepted(
+            until(lambda: two.get("/v1/agent/connect/ca/leaf/web")), root
+        )
