@@ -94,8 +94,12 @@ class Case(contextlib.ExitStack):
 
     def register(self, definition: Json, token: str | None = None) -> None:
         self.mesh.register(self.host(), definition, token)
-        path = f"/v1/agent/service/deregister/{definition['ID']}"
-        self.callback(self.world.api(self.host()).put, path)
+        self.callback(self._deregister, definition["ID"])
+
+    def _deregister(self, service_id: str) -> None:
+        agent = self.world.api(self.host())
+        if service_id in agent.get("/v1/agent/services"):  # a case may register an ID twice
+            agent.put(f"/v1/agent/service/deregister/{service_id}")
 
     def envoy(self, name: str, flag: str, token: str = "") -> EnvoyAdmin:
         process, admin = self.mesh.envoy(self.host(), name, flag, token=token)

@@ -110,7 +110,8 @@ def test_members_wan_of_both_commands(world: World) -> None:
     for host in world.servers():
         theirs = real.rows(real.command(world, host, THEIRS, "members", "-wan"))
         assert [[row[0], row[2], row[3]] for row in theirs] == wanted
-        assert real.rows(real.command(world, host, OURS, "members", "-wan")) == theirs
+        ours = real.rows(real.command(world, host, OURS, "members", "-wan"))
+        assert ours == [[*row[:7], "default", *row[7:]] for row in theirs]
 
 
 def test_coordinates_cross_in_acks(world: World) -> None:

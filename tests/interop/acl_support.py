@@ -80,9 +80,16 @@ def acl_ready(agent: AgentProcess) -> AgentProcess:
 
 
 def as_in_1_8(path: str, status: int, text: str) -> tuple[int, str]:
-    """Undoes what later versions changed in the ACL API. Lists of commands are passed with their route."""
+    """Undoes what later versions changed under ACLs. Lists of commands are passed with their route."""
     if status == 404 and text.startswith("Requested policy does not exist"):
         return 403, "ACL not found"
+    if status == 404 and re.fullmatch(r"Cannot find [a-z ]+ to delete", text):
+        return 200, "true"
+    if status == 404 and (found := re.match(r'Unknown (service|check) ID (".*")\. Ensure', text)):
+        noun, quoted = found.groups()
+        return 500, f"Unknown {noun} " + (quoted if noun == "check" else f"{{{quoted} {{}}}}")
+    if status == 404 and text.startswith('ServiceID "'):
+        return 500, text
     if "acl/tokens" in path:
         text = re.sub(r'"SecretID": ?"[^"]*",\s*', "", text)
     if "acl/policies" in path:

@@ -136,6 +136,8 @@ def _played(agent: AgentProcess, steps: list[Step], saved: dict[str, str]) -> li
     for method, target, body in steps:
         path = f"/v1/acl/{_filled(target, saved)}"
         status, head, text = call(agent, method, path, _filled(body, saved))
+        if method == "DELETE" and status == 404 and text.startswith("Cannot find"):
+            head = head | {"Content-Type": "application/json"}
         status, text = as_in_1_8(path, status, text)
         if status == 200 and method == "PUT" and isinstance(body, dict):
             row = json.loads(text)

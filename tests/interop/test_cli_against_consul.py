@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -75,6 +76,8 @@ def test_same_output_and_status(agent: str) -> None:
         assert ours == theirs, args
     for line in READS:
         ours, theirs = _both(line.split(), agent)
+        if line in {"members", "members -wan"}:  # Consul 1.8 lacks this column
+            ours = ours[0], re.sub(rb"Partition  |default    ", b"", ours[1]), ours[2]
         assert ours == theirs, line
 
 

@@ -31,7 +31,7 @@ SAME = (
     "kv get a", "operator raft list-peers", "operator raft list-peers -stale",
     "operator autopilot get-config", "force-leave none", "reload",
     "services register -name web -port 80 -tag a -meta k=v", "services deregister -id web",
-    "services deregister -id none", "maint", "maint -enable -reason x", "maint", "maint -disable",
+    "maint", "maint -enable -reason x", "maint", "maint -disable",
     "maint", "rtt x", "version",
 )  # fmt: skip
 

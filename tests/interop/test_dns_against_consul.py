@@ -58,6 +58,13 @@ def _started(agents: Agents, where: str) -> list[Any]:
     return pair
 
 
+def _alike(query: DnsQuery, ours: Any, theirs: Any) -> bool:
+    """Consul 1.8 answers questions about `alt_domain` with names in `domain`."""
+    if query.name.endswith("test.other"):
+        ours, theirs = (str(answer).replace("test.other", "consul") for answer in (ours, theirs))
+    return bool(ours == theirs)
+
+
 def test_answers_are_those_of_consul(pair: list[Any]) -> None:
     different = []
     for query in EXACT:
@@ -67,7 +74,7 @@ def test_answers_are_those_of_consul(pair: list[Any]) -> None:
         )
         if query.name in ABOVE and query.kind not in {"SOA", "NS", "AXFR"}:
             assert (ours.pop("rcode"), theirs.pop("rcode")) == (NOERROR, NXDOMAIN), query
-        if ours != theirs:
+        if not _alike(query, ours, theirs):
             keys = [key for key in ours if ours[key] != theirs[key]]
             different.append((query, {k: (ours[k], theirs[k]) for k in keys}))
     assert not different, "\n".join(map(str, different))
@@ -257,7 +264,7 @@ def _compared_after_reload(pair: list[Any]) -> list[Any]:
         query = DnsQuery(name, kind, False, edns)
         data = [exchange(agent.address, query.packed()) for agent in pair]
         ours, theirs = (plain(one, a.address) for one, a in zip(data, pair, strict=True))
-        if ours != theirs or (kind == "A" and len(data[0]) != len(data[1])):
+        if not _alike(query, ours, theirs) or (kind == "A" and len(data[0]) != len(data[1])):
             different.append((query, ours, theirs))
     for kind, tcp in itertools.product(("A", "SRV"), (False, True)):
         query = DnsQuery("many.service.consul", kind, tcp)

@@ -37,7 +37,7 @@ class Application(BaseHTTPRequestHandler):
 class Mesh:
     """A dev agent whose services all have the same application behind them."""
 
-    def __init__(self, stack: ExitStack, folder: Path) -> None:
+    def __init__(self, stack: ExitStack, folder: Path, **config: Any) -> None:
         self._stack, self._folder = stack, folder
         self._ports = {
             name: free_port() for name in ("http", "grpc", "server", "serf_lan", "serf_wan")
@@ -48,7 +48,11 @@ class Mesh:
         stack.callback(application.shutdown)
         self.application_port = application.server_port
         self._run(
-            "agent", "agent", "-dev", "-hcl", json.dumps({"ports": {**self._ports, "dns": -1}})
+            "agent",
+            "agent",
+            "-dev",
+            "-hcl",
+            json.dumps({"ports": {**self._ports, "dns": -1}, **config}),
         )
         wait(lambda: status(self._ports["http"], "/v1/agent/connect/ca/leaf/x") == 200)
 
@@ -310,3 +314,14 @@ def test_escape_hatches_of_consul_1_8_work_and_keep_the_intentions(mesh: Mesh) -
     assert status(public) == 0
     mesh.intend("web", "db", "deny")
     wait(lambda: status(local) == 0)
+
+
+def test_the_default_intention_policy_denies_without_acls(tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        mesh = Mesh(stack, tmp_path, default_intention_policy="deny")
+        intention = mesh.intend("web", "db", "allow")
+        mesh.start("db")
+        port = mesh.caller("web", "db")
+        wait(lambda: status(port) == 200)
+        mesh.api("DELETE", f"/v1/connect/intentions/{intention}")
+        wait(lambda: all(status(port) != 200 for _ in range(10)))

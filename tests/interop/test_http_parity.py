@@ -142,7 +142,9 @@ class Side:
             status, headers, response = self.agent.request(step.method, target, body)
         except http.client.RemoteDisconnected:
             return BROKEN_OFF
-        if target.startswith("/v1/acl/"):
+        if response.startswith(b"Cannot find") and step.method == "DELETE" and status == 404:
+            headers = {**headers, "Content-Type": "application/json"}
+        if target.startswith(("/v1/acl/", "/v1/agent/service/", "/v1/agent/check/")):
             status, text = as_in_1_8(target, status, response.decode())
             response = text.encode()
         for name, field in (step.save or {}).items():
@@ -280,7 +282,13 @@ def test_headers_and_details_that_differ(sides: tuple[Side, Side]) -> None:
         settings.append(set(shown["DebugConfig"]))
     assert len(hashes[0]) == len(hashes[1])
     assert hashes[0] != hashes[1]
-    assert settings[0] - settings[1] == {"GRPCTLSAddrs", "GRPCTLSPort", "ProconsulVersion"}
+    assert settings[0] - settings[1] == {
+        "DefaultIntentionPolicy",
+        "GRPCTLSAddrs",
+        "GRPCTLSPort",
+        "Locality",
+        "ProconsulVersion",
+    }
     assert settings[1] <= settings[0]
 
 

@@ -72,6 +72,8 @@ def both(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[AgentProces
 
 def plain(text: str, address: str) -> str:
     text = text.replace(address, "ADDRESS")
+    # Consul 1.8 does not show the indexes of peers.
+    text = re.sub(r"(?m) +(Commit Index  Trails Leader By|(\d+|-) +-)$", "", text)
     text = re.sub(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f-]{22}", "ID", text)
     text = re.sub(r"20\d\d-\d\d-\d\dT[\d:]+Z", "TIME", text)
     return re.sub(r'("\w*Index|"LastTerm)":( ?)[0-9]+', r'\1":\2N', text)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -91,6 +92,20 @@ def test_ambiguous_ports_are_refused(agent: AgentProcess, port: Any) -> None:
     assert b"Ports[2]" in agent.request("PUT", "/v1/agent/service/register", body)[2]
 
 
+@pytest.mark.parametrize(
+    "route", ["service/deregister", "service/maintenance", "check/deregister", "check/pass"]
+)
+def test_unknown_ids_are_not_found(agent: AgentProcess, route: str) -> None:
+    status, _, body = agent.request("PUT", f"/v1/agent/{route}/none?enable=true")
+    assert status == 404
+    assert body.decode().startswith(f'Unknown {route.partition("/")[0]} ID "none". Ensure')
+
+
+def test_the_service_of_a_check_is_not_found(agent: AgentProcess) -> None:
+    check = {"Name": "c", "TTL": "1h", "ServiceID": "none"}
+    assert agent.request("PUT", "/v1/agent/check/register", check)[0] == 404
+
+
 def test_checks_have_their_later_fields(agent: AgentProcess) -> None:
     assert agent.get("/v1/agent/checks")["service:web-sidecar-proxy:1"]["Interval"] == "10s"
     definition = {"Interval": "1s", "UDP": "a:1"}
@@ -128,6 +143,7 @@ def test_commands_report_on_the_cluster(agent: AgentProcess, cli: Cli) -> None:
     assert "Status:          leader" in cli("operator autopilot state")
     assert "Billable Service Instances Total: 3" in cli("operator usage instances")
     assert len(cli("members -filter Name==s1").splitlines()) == 2
+    until(lambda: re.search(r"Leader By\ns1 .* [1-9]\d* +-\n", cli("operator raft list-peers")))
     assert "is open" in cli(f"troubleshoot ports -host {agent.address} -ports 8500")
     nodes = json.loads(agent.cli(OURS, "watch", "-type=nodes", "-filter=Node==far")[1])
     assert [node["Node"] for node in nodes] == ["far"]
@@ -143,6 +159,19 @@ def test_overviews_combine_catalog_and_intentions(agent: AgentProcess, cli: Cli)
     for name, side, other in ("web", "Upstreams", "db"), ("db", "Downstreams", "web"):
         (row,) = agent.get(f"/v1/internal/ui/service-topology/{name}?kind=")[side]
         assert (row["Name"], row["Intention"]["Allowed"]) == (other, False)
+
+
+def test_debug_saves_the_past_from_the_journal(
+    cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    debug = f"debug -since 1h -archive=false -output {tmp_path}"
+    assert "the journal shows no log" in cli(f"{debug}/without", 1)
+    (tmp_path / "journalctl").symlink_to("/bin/echo")
+    cli(f"{debug}/with")
+    (since,) = re.findall(r"--since=@(\d+) ", (tmp_path / "with/consul.log").read_text())
+    assert 3600 <= time.time() - int(since) < 7200
+    assert json.loads((tmp_path / "with/metrics.json").read_text())["Gauges"]
 
 
 def test_metrics_are_streamed(agent: AgentProcess) -> None:

@@ -21,6 +21,8 @@ class AclSettings(Section, frozen=True):
 
     enabled: bool = False
     default_policy: str = defaults.ACL_DEFAULT_POLICY
+    default_intention_policy: str = ""
+    """If set, it replaces `default_policy` for calls in the mesh, also while ACLs are off."""
     down_policy: str = defaults.ACL_DOWN_POLICY
     token_ttl_s: float = defaults.ACL_TOKEN_TTL_S
     policy_ttl_s: float = defaults.ACL_POLICY_TTL_S
@@ -41,3 +43,9 @@ class AclSettings(Section, frozen=True):
     def allows_by_default(self) -> bool:
         """True if an access is allowed when no rule applies to it."""
         return not self.enabled or self.default_policy == "allow"
+
+    @property
+    def allows_calls_by_default(self) -> bool:
+        """True if a call in the mesh is allowed when no intention applies to it."""
+        policy = self.default_intention_policy
+        return policy == "allow" if policy else self.allows_by_default

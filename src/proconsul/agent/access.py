@@ -18,7 +18,7 @@ from proconsul.domain.catalog import (
     NodeService,
     is_reserved_check,
 )
-from proconsul.domain.definitions import CheckType
+from proconsul.domain.definitions import CheckType, UnknownIdError
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
@@ -198,14 +198,11 @@ class Access:
     def authorize_service_update(self, authorizer: Authorizer, service_id: str) -> None:
         """Raises `PermissionDeniedError` unless the caller may change or remove this service.
 
-        If there is no such service, callers with limited permissions get a `DomainError`.
+        Raises `UnknownIdError` if there is no such service.
         """
         existing = self._local.service(service_id)
-        if authorizer.is_unrestricted():
-            return
         if existing is None:
-            text = f"Unknown service {{{go_quote(service_id)} {{}}}}"  # as Go prints the struct
-            raise self._unknown(text, authorizer)
+            raise self._unknown("service", service_id, authorizer)
         self._authorize_owner(authorizer, existing.service)
 
     def authorize_maintenance(self, authorizer: Authorizer, service_id: str | None) -> None:
@@ -235,19 +232,20 @@ class Access:
     def authorize_check_update(self, authorizer: Authorizer, check_id: str) -> None:
         """Raises `PermissionDeniedError` unless the caller may change or remove this check.
 
-        If there is no such check, callers with limited permissions get a `DomainError`.
+        Raises `UnknownIdError` if there is no such check.
         """
-        if authorizer.is_unrestricted():
-            return
         existing = self._local.check(check_id)
         if existing is None:
-            raise self._unknown(f"Unknown check {go_quote(check_id)}", authorizer)
+            raise self._unknown("check", check_id, authorizer)
         self._authorize_owner(authorizer, existing.service_name)
 
-    def _unknown(self, text: str, authorizer: Authorizer) -> DomainError:
+    def _unknown(self, noun: str, id_: str, authorizer: Authorizer) -> ProconsulError:
         """Only callers who could find out by registering it learn that an ID is free."""
-        may_know = authorizer.service_write_any() or authorizer.node_write(self._node)
-        return DomainError(text) if may_know else PermissionDeniedError()
+        if not (authorizer.service_write_any() or authorizer.node_write(self._node)):
+            return PermissionDeniedError()
+        return UnknownIdError(
+            f"Unknown {noun} ID {go_quote(id_)}. Ensure that the {noun} ID is passed, not the {noun} name."
+        )
 
     def _authorize_owner(self, authorizer: Authorizer, service: str) -> None:
         """Requires permission to write the service, or the node if `service` is empty.

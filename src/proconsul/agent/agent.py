@@ -148,7 +148,14 @@ class Agent:
         leaves = LeafManager(
             identity.datacenter, core.call, self.cache, self.scope, self._rng, self._clock.wall
         )
-        self.connect = AgentConnect(identity, self.cache, leaves, self.access.authorizer, core.rpc)
+        self.connect = AgentConnect(
+            identity,
+            self.cache,
+            leaves,
+            self.access.authorizer,
+            core.rpc,
+            core.acl.settings.default_intention_policy,
+        )
         self.certificates = CertificateWatch(self.metrics)
         self.certificates.uses += core.certificates()
         self._certificate_reporter = CertificateReporter(

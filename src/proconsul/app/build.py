@@ -80,6 +80,7 @@ def acl_settings(config: AgentConfig) -> AclSettings:
     return AclSettings(
         enabled=acl.enabled,
         default_policy=acl.default_policy,
+        default_intention_policy=acl.default_intention_policy,
         down_policy=acl.down_policy,
         token_ttl_s=acl.token_ttl_s,
         policy_ttl_s=acl.policy_ttl_s,

@@ -211,7 +211,11 @@ def _security(config: AgentConfig) -> dict[str, Any]:
             ip_san="AutoEncryptIPSAN",
         ),
         **_shown(
-            config.acl, "ACL", enabled="ACLsEnabled", enable_token_replication="ACLTokenReplication"
+            config.acl,
+            "ACL",
+            enabled="ACLsEnabled",
+            enable_token_replication="ACLTokenReplication",
+            default_intention_policy="DefaultIntentionPolicy",
         ),
         "ACLDatacenter": config.primary_datacenter,
         **dict.fromkeys(_TOKENS, HIDDEN),

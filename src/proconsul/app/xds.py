@@ -66,7 +66,7 @@ def _source(agent: Agent, config: AgentConfig, scope: TaskScope) -> ProxySource:
         datacenter=identity.datacenter,
         domains=tuple(name.strip(".") for name in (identity.domain, config.dns.alt_domain) if name),
         address=config.addresses.advertise,
-        default_allows=not identity.acls_enabled or config.acl.default_policy != "deny",
+        default_allows=agent.core.acl.settings.allows_calls_by_default,
         exposed_checks=agent.registrations.exposed.paths,
         wait_for_defaults=agent.registrations.central.wait_for_defaults,
     )

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import subprocess
 import sys
 import tarfile
 import threading
@@ -49,6 +50,7 @@ class _Capture:
             "cluster" if name == "members" else name for name in parsed["capture"] or TARGETS
         ]
         self._archive = parsed["archive"]
+        self._since_s = parsed["since"]
 
     def prepare(self) -> str:
         """Creates the directory and returns the agent's version. Raises `CommandError`."""
@@ -70,6 +72,9 @@ class _Capture:
         enabled = about.get("DebugConfig", {}).get("EnableDebug")
         if not isinstance(enabled, bool):
             raise CommandError("agent response did not contain debug key")
+        if self._since_s:
+            self._targets = [target for target in self._targets if target != "pprof"]
+            self._duration_s = self._interval_s = self._since_s
         if not enabled and "pprof" in self._targets:
             self._targets = [target for target in self._targets if target != "pprof"]
             err(
@@ -98,7 +103,10 @@ class _Capture:
         out(f"            Output: '{saved}'")
         out(f"           Capture: '{', '.join(self._targets)}'")
         self._static()
-        if {"metrics", "logs", "pprof"} & set(self._targets):
+        is_complete = True
+        if self._since_s:
+            is_complete = self._past()
+        elif {"metrics", "logs", "pprof"} & set(self._targets):
             self._dynamic()
         self._save(
             self._directory / "index.json",
@@ -117,7 +125,7 @@ class _Capture:
                 err(f"Archive creation failed: {error}")
                 return 1
         out(f"    Saved debug archive: {saved}")
-        return 0
+        return 0 if is_complete else 1
 
     @staticmethod
     def _save(path: Path, value: Any) -> None:
@@ -135,6 +143,18 @@ class _Capture:
                     self._save(self._directory / f"{target}.json", response)
                 except (CommandError, OSError) as error:
                     err(f"Static capture failed: {error}")
+
+    def _past(self) -> bool:
+        """Saves the present metrics and the past log. Returns False if one of them is missing."""
+        try:
+            if "metrics" in self._targets:
+                self._save(self._directory / "metrics.json", self._client.get("/v1/agent/metrics"))
+            if "logs" in self._targets:
+                _save_journal(self._directory / "consul.log", self._since_s)
+        except (CommandError, OSError) as error:
+            err(f"==> Capture failure {error}")
+            return False
+        return True
 
     def _dynamic(self) -> None:
         began, count = time.monotonic(), 0
@@ -207,6 +227,22 @@ class _Capture:
         return work
 
 
+def _save_journal(file: Path, since_s: float) -> None:
+    """Saves the recent log of the agent's and gateway's systemd units. Raises `CommandError`, `OSError`."""
+    units = ("--unit=proconsul*", "--unit=consul.service")
+    since = f"--since=@{max(int(time.time() - since_s), 0)}"
+    if program := shutil.which("journalctl"):
+        with file.open("wb") as log:
+            command = (program, "--quiet", "--output=short-iso", since, *units)
+            status = subprocess.call(command, stdout=log)
+        if status == 0 and file.stat().st_size:
+            return
+    raise CommandError(
+        "the journal shows no log of proconsul for this time: run this as root on the agent's machine,"
+        " or record with -duration"
+    )
+
+
 def _stamp(seconds: float) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S %z %Z", time.localtime(seconds))
 
@@ -225,8 +261,8 @@ def _pack(directory: Path, archive: Path) -> None:
 def _run(parsed: Parsed) -> int:
     if parsed.args:
         raise CommandError("==> debug: Too many arguments provided, expected 0")
-    if parsed["since"]:
-        raise CommandError("-since is not supported: run HashiCorp's hcdiag, or use -duration")
+    if parsed["since"] < 0:
+        raise CommandError("-since must be positive, such as 1h")
     capture = _Capture(connect(parsed), parsed)
     with error_prefix("==> Capture validation failed"):
         version = capture.prepare()
@@ -251,6 +287,10 @@ Usage: proconsul debug [options]
 
       $ proconsul debug -duration=1m -interval=20s
 
+  The log of the last hour, from the journal of this machine:
+
+      $ proconsul debug -since=1h
+
   Only metrics and logs, into a directory instead of an archive:
 
       $ proconsul debug -capture metrics -capture logs -output=slow-reads -archive=false
@@ -262,7 +302,7 @@ Usage: proconsul debug [options]
         strings_flag("capture", f"What to record: {', '.join(TARGETS)}. May be repeated. Default: all."),
         duration_flag("interval", "How often metrics are recorded.", INTERVAL_S),
         duration_flag("duration", "How long to record.", DURATION_S),
-        string_flag("since", "Not supported: Consul runs the program hcdiag for it."),
+        duration_flag("since", "Save this much of the local journal instead of recording.", 0.0),
         bool_flag("archive", "Pack the directory into an archive.", True),
         string_flag("output", "Name of directory and archive. Default: the present time."),
         *CLIENT_FLAGS,

@@ -39,7 +39,17 @@ def run(parsed: Parsed) -> int:
     if parsed["detailed"]:
         rows = [["Node", "Address", "Status", "Tags"], *map(_detailed, members)]
     else:
-        head = ["Node", "Address", "Status", "Type", "Build", "Protocol", "DC", "Segment"]
+        head = [
+            "Node",
+            "Address",
+            "Status",
+            "Type",
+            "Build",
+            "Protocol",
+            "DC",
+            "Partition",
+            "Segment",
+        ]
         rows = [head, *map(_standard, members)]
     out(columnize(rows))
     return 0
@@ -58,9 +68,17 @@ def _standard(member: dict[str, Any]) -> list[str]:
     kind = {"node": "client", "consul": "server"}.get(tags.get("role", ""))
     first = [member["Name"], _address(member), _status(member)]
     if kind is None:
-        return [*first, "unknown", "", "", "", ""]
+        return [*first, "unknown", "", "", "", "", ""]
     build = tags.get("build", "").partition(":")[0] or "< 0.3"
-    return [*first, kind, build, tags.get("vsn", ""), tags.get("dc", ""), tags["segment"]]
+    return [
+        *first,
+        kind,
+        build,
+        tags.get("vsn", ""),
+        tags.get("dc", ""),
+        "default",
+        tags["segment"],
+    ]
 
 
 def _detailed(member: dict[str, Any]) -> list[str]:

@@ -20,7 +20,21 @@ def _list_peers(parsed: Parsed) -> int:
     client = connect(parsed)
     with error_prefix("Error getting peers: Failed to retrieve raft configuration"):
         found = client.get(f"{_RAFT}/configuration")
-    rows = [("Node", "ID", "Address", "State", "Voter", "RaftProtocol")]
+    servers = found["Servers"] or ()
+    leader = next((server["ID"] for server in servers if server["Leader"]), "")
+    indexes = _last_indexes(client) if leader else {}
+    rows = [
+        (
+            "Node",
+            "ID",
+            "Address",
+            "State",
+            "Voter",
+            "RaftProtocol",
+            "Commit Index",
+            "Trails Leader By",
+        )
+    ]
     rows += [
         (
             server["Node"],
@@ -29,11 +43,29 @@ def _list_peers(parsed: Parsed) -> int:
             "leader" if server["Leader"] else "follower",
             "true" if server["Voter"] else "false",
             server.get("ProtocolVersion") or "<=1",
+            str(indexes.get(server["ID"]) or "-"),
+            "-" if server["Leader"] else _lag(indexes.get(server["ID"]), indexes.get(leader)),
         )
-        for server in found["Servers"] or ()
+        for server in servers
     ]
     out(columnize(rows))
     return 0
+
+
+def _last_indexes(client: Client) -> dict[str, int]:
+    """Returns the end of each server's log. The list of peers is useful even if this fails."""
+    try:
+        servers = client.get("/v1/operator/autopilot/state")["Servers"]
+    except CommandError:
+        return {}
+    return {server_id: server["LastIndex"] for server_id, server in servers.items()}
+
+
+def _lag(index: int | None, leader_index: int | None) -> str:
+    if not index or not leader_index:
+        return "-"
+    count = max(leader_index - index, 0)  # they were not measured at the same moment
+    return "1 commit" if count == 1 else f"{count} commits"
 
 
 def _remove_peer(parsed: Parsed) -> int:

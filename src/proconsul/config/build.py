@@ -329,6 +329,7 @@ class Builder:
         return model.Acl(
             enabled=get("acl.enabled", get("acl_datacenter") is not None),
             default_policy=either("acl.default_policy", "acl_default_policy"),
+            default_intention_policy=get("default_intention_policy", ""),
             down_policy=either("acl.down_policy", "acl_down_policy"),
             token_ttl_s=either("acl.token_ttl", "acl_ttl") or self._defaults.get("acl.token_ttl"),
             policy_ttl_s=self._positive("acl.policy_ttl"),

@@ -238,6 +238,7 @@ class Acl(Section, frozen=True):
     hidden: ClassVar = frozenset(["initial_tokens"])
     enabled: bool
     default_policy: str
+    default_intention_policy: str
     down_policy: str
     token_ttl_s: float
     policy_ttl_s: float

@@ -16,8 +16,6 @@ from proconsul.config.schema import FIXED
 _SCRAPE = "Set telemetry.prometheus_retention_time and scrape /v1/agent/metrics"
 
 UNSUPPORTED: dict[str, str] = {
-    "default_intention_policy": "Without an intention acl.default_policy decides; remove it, and make"
-    " an intention for all services: proconsul intention create -deny '*' '*'",
     "segments": "Network segments are a feature of Consul Enterprise; remove it",
     "segment": "Network segments are a feature of Consul Enterprise; remove it",
     "partition": "Admin partitions are a feature of Consul Enterprise; remove it",

@@ -245,6 +245,11 @@ class _Rules:
                 f"Unsupported {name.replace('_policy', '')} ACL policy: {value}",
                 f"Use one of {', '.join(known)}",
             )  # fmt: skip
+        self.refuse(
+            c.acl.default_intention_policy not in {"", "allow", "deny"}, "default_intention_policy",
+            f"Unsupported default intention policy: {c.acl.default_intention_policy}",
+            "Use allow or deny, or remove it",
+        )  # fmt: skip
         secrets = list(c.acl.initial_tokens.values())
         self.refuse(
             len(set(filter(is_uuid, secrets))) != len(secrets), "acl.initial_tokens",

@@ -20,7 +20,7 @@ from proconsul.agent.tokens import AgentTokenKind, AgentTokens
 from proconsul.domain import catalog as c
 from proconsul.domain import errors
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
-from proconsul.domain.definitions import CheckType
+from proconsul.domain.definitions import CheckType, UnknownIdError
 from proconsul.gossip.core.serf import Member, MemberStatus
 from proconsul.rpc.table import Method
 from proconsul.telemetry.metrics import Metrics
@@ -126,7 +126,8 @@ CASES: list[tuple[Ask, dict[str, str]]] = [
     (lambda a, t: a.require_agent_read(t), {"agent": "", "master": "", "web": "-"}),
     (lambda a, t: a.require_agent_write(t), {"agent": "-", "master": ""}),
     (lambda a, t: a.require_operator_write(t), {"operator": "", "master": "-", "": "-"}),
-    (lambda a, t: a.require_federation_read(t), {"operator": "", "master": "", "agent": "-"}),
+    (lambda a, t: a.require_federation_read(t),
+     {"operator": "", "master": "", "agent": 'the token needs operator = "read"'}),
     (lambda a, t: run_check(a, t, a.authorize_maintenance, None), {"node": "", "master": "-"}),
 ]  # fmt: skip
 
@@ -219,15 +220,16 @@ def test_tokens_that_are_none(token: str, error: type[Exception]) -> None:
     asyncio.run(scene())
 
 
-def test_what_is_not_registered_cannot_be_changed_with_acls() -> None:
+def test_what_is_not_registered_cannot_be_changed() -> None:
     async def scene() -> None:
         access = world()
-        with pytest.raises(errors.DomainError, match=r'Unknown service \{"nope" \{\}\}'):
+        with pytest.raises(UnknownIdError, match='Unknown service ID "nope"'):
             await run_check(access, "web", access.authorize_service_update, "nope")
-        with pytest.raises(errors.DomainError, match='Unknown check "nope"'):
+        with pytest.raises(UnknownIdError, match='Unknown check ID "nope"'):
             await run_check(access, "web", access.authorize_check_update, "nope")
         without = world(enabled=False)
-        await run_check(without, "", without.authorize_service_update, "nope")
+        with pytest.raises(UnknownIdError):
+            await run_check(without, "", without.authorize_service_update, "nope")
 
     asyncio.run(scene())
 

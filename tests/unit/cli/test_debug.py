@@ -37,7 +37,7 @@ class Agent:
 def capture(agent: Agent, path: Path, **given: Any) -> debug._Capture:
     settings = {
         "interval": 5.0, "duration": 10.0, "output": str(path / "kept"), "capture": [],
-        "archive": True, **given,
+        "archive": True, "since": 0.0, **given,
     }  # fmt: skip
     parsed = type("Parsed", (), {"__getitem__": lambda _self, name: settings[name]})()
     return debug._Capture(agent, parsed)  # type: ignore[arg-type]

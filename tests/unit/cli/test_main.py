@@ -30,8 +30,8 @@ def test_members(agent: Agent, capsys: Output) -> None:
     agent.answers["/v1/agent/members"] = (200, [member])
     assert main(["members", "-wan", "-token=t"]) == 0
     assert capsys.readouterr().out == (
-        "Node  Address        Status  Type    Build  Protocol  DC   Segment\n"
-        "s1    10.0.0.1:8301  alive   server  1.8.7  2         dc1  <all>\n"
+        "Node  Address        Status  Type    Build  Protocol  DC   Partition  Segment\n"
+        "s1    10.0.0.1:8301  alive   server  1.8.7  2         dc1  default    <all>\n"
     )
     assert agent.requests == [("GET", "/v1/agent/members?segment=_all&wan=1", b"", "t")]
     assert main(["members", "-status", "^failed$"]) == 2

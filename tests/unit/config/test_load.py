@@ -168,6 +168,7 @@ REFUSED = [
     ('node_meta { "a b" = "x" }', "Key contains invalid characters", "node_meta"),
     ('node_id = "x"', "is not a UUID", "node_id"),
     ('service { name = "x" check { http = "y" } }', "Interval must be > 0", "check"),
+    ('default_intention_policy = "Deny"', "Unsupported default intention", "default_intention_policy"),
     ('alt_domain = "service.x"', "alt_domain cannot start with", "alt_domain"),
     ('primary_gateways = ["x"]', "'primary_gateways' requires 'server = true'",
      "primary_gateways"),
@@ -344,7 +345,6 @@ def test_reload_sorts_the_changes() -> None:
 @pytest.mark.parametrize(
     ("text", "key"),
     [
-        ('default_intention_policy = "deny"', "default_intention_policy"),
         ('partition = "x"', "partition"),
         ('telemetry { circonus_api_token = "x" }', "telemetry.circonus_api_token"),
         ('connect { ca_provider = "aws-pca" }', "connect.ca_provider"),

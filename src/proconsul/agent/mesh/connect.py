@@ -38,10 +38,11 @@ class AgentConnect:
         leaves: LeafManager,
         authorizer: Callable[[str], Awaitable[Authorizer]],
         rpc: RpcCaller,
+        default_intention_policy: str = "",
     ) -> None:
         self._identity, self._cache = identity, cache
         self.leaves, self._authorizer = leaves, authorizer
-        self._rpc = rpc
+        self._rpc, self._default_policy = rpc, default_intention_policy
 
     async def leaf(
         self, service: str, datacenter: str, token: str, min_index: int, wait_s: float
@@ -106,6 +107,8 @@ class AgentConnect:
                 elif intention.jwt:
                     reason += ", which denies because only Envoy can verify its JWT"
                 return allowed, reason, meta
+        if self._default_policy:
+            return self._default_policy == "allow", "Default intention policy", meta
         if not self._identity.acls_enabled:
             return True, "ACLs disabled, access is allowed by default", meta
         allowed = (await self._authorizer("")).intention_default_allow()

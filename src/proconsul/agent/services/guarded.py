@@ -14,7 +14,7 @@ from proconsul.agent.services.registrations import Registrations
 from proconsul.cluster.identity import Identity
 from proconsul.domain.acl.gateways import gateway_denied, needs_existing_gateway
 from proconsul.domain.catalog import MESH_GATEWAY
-from proconsul.domain.definitions import CheckDefinition, ServiceDefinition
+from proconsul.domain.definitions import CheckDefinition, ServiceDefinition, UnknownIdError
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
@@ -115,6 +115,8 @@ class GuardedRegistrations:
 
         async def change() -> None:
             self._access.authorize_check(authorizer, check)
+            if check.service_id and self._state.service(check.service_id) is None:
+                raise UnknownIdError(f'ServiceID "{check.service_id}" does not exist')
             await self._registrations.register_check(
                 replace(definition, token=token or definition.token)
             )

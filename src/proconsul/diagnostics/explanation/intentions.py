@@ -76,7 +76,9 @@ def _by_default(facts: Facts, hop: Hop, service: str, remedy: str) -> Hop:
             "No intention matches, and this agent and the servers have different default policies."
         )
         return hop.unknown(
-            "default-differs", reason, "Set the same acl.default_policy on all agents."
+            "default-differs",
+            reason,
+            "Set the same default_intention_policy and acl.default_policy on all agents.",
         )
     if facts.default_allows:
         return hop.works("No intention matches, and the default policy allows the call.")

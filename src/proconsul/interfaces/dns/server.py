@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Coroutine, Hashable
+from dataclasses import replace
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -70,6 +71,8 @@ class DnsServer:
         self._settings = settings
         self._recursion = Recursion(settings, self._exchange, self._rng)
         self._resolver = ZoneResolver(settings, self._recursion, self._rng, self._unix_s)
+        swapped = replace(settings, domain=settings.alt_domain, alt_domain=settings.domain)
+        self._alt_resolver = ZoneResolver(swapped, self._recursion, self._rng, self._unix_s)
         self._labels = (("node", settings.node_name),)
         self._cache = AnswerCache(self._agent, settings, self._token, self._rng, self._clock)
 
@@ -142,10 +145,18 @@ class DnsServer:
         finally:
             repeats.need_others = not request.lookups.is_own
 
+    def _resolver_of(self, name: dns.Name) -> ZoneResolver:
+        """Answers use the domain of their question. If one domain contains the other, the longer counts."""
+        domain, alternative = self._settings.domain, self._settings.alt_domain
+        if not alternative or not _within(name := dns.lower(name), alternative):
+            return self._resolver
+        is_nested = len(domain) > len(alternative) and _within(name, domain)
+        return self._resolver if is_nested else self._alt_resolver
+
     async def _build_answer(self, data: bytes, message: dns.Message, request: DnsRequest) -> bytes:
         started, version = self._clock(), self._cache.version()
         reply = DnsReply(request.question, not self._settings.disable_compression)
-        is_global = await self._resolver.answer(request, reply)
+        is_global = await self._resolver_of(request.question.name).answer(request, reply)
         self._record_time("consul.dns.domain_query", started)
         answer = self._encode(message, reply, is_global=is_global)
         is_current = request.lookups.is_own and version == self._cache.version()

@@ -23,7 +23,6 @@ from proconsul.domain.definitions import (
     CheckType,
     DefinitionError,
     ServiceDefinition,
-    UnknownIdError,
     validate_status,
 )
 from proconsul.domain.golang.json import to_json
@@ -138,13 +137,10 @@ def _definition(body: bytes) -> ServiceDefinition:
 
 
 async def deregister_service(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/agent/service/deregister/:id. A missing service is not an error."""
+    """PUT /v1/agent/service/deregister/:id"""
     if not req.rest:
         raise HttpError(500, "ServiceID missing")
-    try:
-        await api.agent.guarded.remove_service(req.rest, api.token(req))
-    except UnknownIdError:
-        pass
+    await api.agent.guarded.remove_service(req.rest, api.token(req))
     return Response()
 
 
@@ -152,10 +148,7 @@ async def service_maintenance(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/agent/service/maintenance/:id"""
     if not req.rest:
         raise bad_request("Missing service ID")
-    try:
-        await set_maintenance(api, req, req.rest)
-    except UnknownIdError as error:
-        raise HttpError(404, str(error)) from None
+    await set_maintenance(api, req, req.rest)
     return Response()
 
 
@@ -175,13 +168,10 @@ async def register_check(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def deregister_check(api: HttpApi, req: ApiRequest) -> Response:
-    """PUT /v1/agent/check/deregister/:id. A missing check is not an error."""
+    """PUT /v1/agent/check/deregister/:id"""
     if not req.rest:
         raise HttpError(500, "CheckID missing")
-    try:
-        await api.agent.guarded.remove_check(req.rest, api.token(req))
-    except UnknownIdError:
-        pass
+    await api.agent.guarded.remove_check(req.rest, api.token(req))
     return Response()
 
 

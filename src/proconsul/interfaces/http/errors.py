@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
+from proconsul.domain.definitions import UnknownIdError
 from proconsul.domain.errors import (
     ACL_NOT_FOUND,
     PERMISSION_DENIED,
@@ -55,6 +56,8 @@ def translate(error: Exception) -> HttpError:
     if isinstance(error, HttpError):
         return error
     text = str(error)
+    if isinstance(error, UnknownIdError):
+        return HttpError(404, text)
     if PERMISSION_DENIED in text or ACL_NOT_FOUND in text:
         return HttpError(403, text)
     if RPC_RATE_EXCEEDED in text:

@@ -142,7 +142,7 @@ async def _intentions(api: HttpApi, req: ApiRequest, name: str, side: str) -> di
 
 
 def _decision(api: HttpApi, row: Intention | None) -> dict[str, bool]:
-    default = not api.config.acls_enabled or api.config.default_policy_allows
+    default = api.agent.core.acl.settings.allows_calls_by_default
     return {
         "DefaultAllow": default,
         "Allowed": row.action == "allow" if row else default,

@@ -128,7 +128,7 @@ class VirtualIPs:
         allowed = allowed_destinations(
             intentions.matching(ixn.MATCH_SOURCE, IntentionMatchEntry(c.DEFAULT_NAMESPACE, source)),
             [*external, *(row.service for row in table.values())],
-            default_allows=self._context.config.acl.allows_by_default,
+            default_allows=self._context.config.acl.allows_calls_by_default,
         )
         readable = filter(authorizer.service_read, allowed)
         for settings in central_upstreams(source, request.gateway_mode, readable, find):

@@ -223,7 +223,7 @@ class Intentions:
             decision = ixn.decides(intention, query.source_namespace, query.source_name)
             if decision is not None:
                 return ixn.IntentionQueryCheckResponse(decision)
-        return ixn.IntentionQueryCheckResponse(self._context.config.acl.allows_by_default)
+        return ixn.IntentionQueryCheckResponse(self._context.config.acl.allows_calls_by_default)
 
 
 def _refuse_duplicate(other: ixn.Intention | None) -> None:

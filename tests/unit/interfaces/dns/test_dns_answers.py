@@ -376,6 +376,16 @@ def test_names_that_no_message_can_hold_are_left_out() -> None:
     assert DnsHarness(FakeAgent(web=host))("host.node.consul").rr == []
 
 
+@pytest.mark.parametrize("other", ["test.other", "sub.consul"])
+def test_answers_stay_in_the_domain_of_their_question(other: str) -> None:
+    ask = DnsHarness(FakeAgent(web=[instance("a", "10.0.0.1")]), alt_domain=dns.name_of(other))
+    for domain in ("consul", other, "consul", other):
+        answer = ask(f"web.service.{domain.upper()}", "SRV")
+        assert answer.rr[0].rdata.target == answer.ar[0].rname == f"a.node.dc1.{domain}"
+        assert ask(f"none.service.{domain}").auth[0].rname == domain
+        assert ask(f"0a000001.addr.{domain}").rr[0].rname == f"0a000001.addr.{domain}"
+
+
 def test_other_domains() -> None:
     ask = DnsHarness(FakeAgent(web=fleet(1)), alt_domain=(b"test", b"other"))
     assert len(ask("web.service.test.other").rr) == 1

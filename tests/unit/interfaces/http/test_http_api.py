@@ -79,7 +79,8 @@ from proconsul.runtime.scheduler import budget_s
         ("PUT", "/v1/agent/check/pass/x", 500, 'CheckID "x" does not have associated TTL'),
         ("PUT", "/v1/agent/check/update/x", 400, "Request decode failed: EOF"),
         ("PUT", "/v1/agent/force-leave/x", 500, "agent: No node found with name 'x'"),
-        ("PUT", "/v1/agent/service/deregister/x", 200, ""),
+        ("PUT", "/v1/agent/service/deregister/x", 404,
+         'Unknown service "x". Ensure that the service ID is passed, not the service name.'),
         ("GET", "/v1/agent/health/service/id/", 500, "Bad request: Missing serviceID"),
         (
             "GET", "/v1/agent/metrics?format=prometheus", 415,

@@ -87,6 +87,15 @@ def require_templates_kept(
         )
 
 
+async def delete_row(
+    api: HttpApi, req: ApiRequest, method: Method, request: Any, noun: str
+) -> Response:
+    """Deletes a row, which errors call `noun`. Servers give an empty response if it did not exist."""
+    if not await api.agent.rpc(method, request):
+        raise HttpError(404, f"Cannot find {noun} to delete")
+    return api.json(req, True)
+
+
 def acl_write_options(api: HttpApi, req: ApiRequest) -> dict[str, str]:
     """Returns the options of a write. Our own datacenter forwards it to the primary one if needed."""
     return {"datacenter": api.config.datacenter, "token": api.token(req)}
@@ -148,8 +157,7 @@ async def policy(api: HttpApi, req: ApiRequest) -> Response:
         raise refused("Missing policy ID")
     if method == "DELETE":
         gone = r.ACLPolicyDeleteRequest(policy_id=policy_id, **acl_write_options(api, req))
-        await api.agent.rpc(methods.ACL_POLICY_DELETE, gone)
-        return api.json(req, True)
+        return await delete_row(api, req, methods.ACL_POLICY_DELETE, gone, "policy")
     return await _read_policy(api, req, policy_id=policy_id)
 
 
@@ -198,8 +206,7 @@ async def role(api: HttpApi, req: ApiRequest) -> Response:
         raise refused("Missing role ID")
     if method == "DELETE":
         gone = r.ACLRoleDeleteRequest(role_id=role_id, **acl_write_options(api, req))
-        await api.agent.rpc(methods.ACL_ROLE_DELETE, gone)
-        return api.json(req, True)
+        return await delete_row(api, req, methods.ACL_ROLE_DELETE, gone, "role")
     return await _read_role(api, req, role_id=role_id)
 
 

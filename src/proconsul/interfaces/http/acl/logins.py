@@ -11,7 +11,7 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.json_decode import decode_json
 from proconsul.domain.json_view import json_view
-from proconsul.interfaces.http.acl.endpoints import call_acl, decoded, refused
+from proconsul.interfaces.http.acl.endpoints import call_acl, decoded, delete_row, refused
 from proconsul.interfaces.http.api import HttpApi
 from proconsul.interfaces.http.errors import decode_errors
 from proconsul.interfaces.http.json_body import Rows
@@ -55,8 +55,7 @@ async def rule(api: HttpApi, req: ApiRequest) -> Response:
         raise refused("Missing binding rule ID")
     if req.request.method == "DELETE":
         gone = r.ACLBindingRuleDeleteRequest(binding_rule_id=req.rest, **_options(api, req))
-        await api.agent.rpc(methods.ACL_BINDING_RULE_DELETE, gone)
-        return api.json(req, True)
+        return await delete_row(api, req, methods.ACL_BINDING_RULE_DELETE, gone, "binding rule")
     options = query_options(req, api.config)
     request = r.ACLBindingRuleGetRequest(binding_rule_id=req.rest, **options)
     out = await call_acl(api, methods.ACL_BINDING_RULE_READ, request)
@@ -81,8 +80,7 @@ async def auth_method(api: HttpApi, req: ApiRequest) -> Response:
         raise refused("Missing auth method name")
     if req.request.method == "DELETE":
         gone = r.ACLAuthMethodDeleteRequest(auth_method_name=req.rest, **_options(api, req))
-        await api.agent.rpc(methods.ACL_AUTH_METHOD_DELETE, gone)
-        return api.json(req, True)
+        return await delete_row(api, req, methods.ACL_AUTH_METHOD_DELETE, gone, "auth method")
     options = query_options(req, api.config)
     request = r.ACLAuthMethodGetRequest(auth_method_name=req.rest, **options)
     out = await call_acl(api, methods.ACL_AUTH_METHOD_READ, request)

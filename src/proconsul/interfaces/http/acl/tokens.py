@@ -25,6 +25,7 @@ from proconsul.interfaces.http.acl.endpoints import (
     acl_write_options,
     call_acl,
     decoded,
+    delete_row,
     found_or_403,
     refused,
     require_templates_kept,
@@ -92,8 +93,7 @@ async def token(api: HttpApi, req: ApiRequest) -> Response:
         raise refused("Missing token ID")
     if method == "DELETE":
         gone = r.ACLTokenDeleteRequest(token_id=accessor, **acl_write_options(api, req))
-        await api.agent.rpc(methods.ACL_TOKEN_DELETE, gone)
-        return api.json(req, True)
+        return await delete_row(api, req, methods.ACL_TOKEN_DELETE, gone, "token")
     if req.has("expanded"):
         return await _read_expanded(api, req, accessor)
     return await _read_token(api, req, token_id=accessor, token_id_type=t.ID_ACCESSOR)

@@ -87,7 +87,7 @@ async def _inventory(
             api.config.datacenter, "to read all services and nodes, without exceptions"
         )
     primary = api.agent.settings.identity.primary_datacenter
-    default_allows = not api.config.acls_enabled or api.config.default_policy_allows
+    default_allows = api.agent.core.acl.settings.allows_calls_by_default
     return Inventory(datacenters, primary, authorizer, default_allows, client.gaps, budget_s.get())
 
 

@@ -44,9 +44,7 @@ async def facts_of(api: HttpApi, token: str, source: str) -> Callable[[MeshCall]
 
     await api.agent.require_verifiable(token)
     authorizer = await api.agent.access.authorizer(token)
-    default_allows = (
-        not api.agent.settings.identity.acls_enabled or api.config.default_policy_allows
-    )
+    default_allows = api.agent.core.acl.settings.allows_calls_by_default
     agent = api.agent
     sidecars = {
         key: await agent.access.try_authorizer(
