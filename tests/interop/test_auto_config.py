@@ -41,6 +41,7 @@ def test_only_the_right_jwt_introduces_a_client(tmp_path: Path) -> None:
             OURS, "s1", cert_file=files.certificate, key_file=files.key, verify_incoming_rpc=True,
             encrypt=base64.b64encode(bytes(range(32))).decode(), **tls, **acls(),
             auto_config={"authorization": {"enabled": True, "static": static}},
+            default_intention_policy="deny",
         )  # fmt: skip
         acl_ready(server)
         jwt.write_text(issuer.sign(sub="c2"))
@@ -56,6 +57,8 @@ def test_only_the_right_jwt_introduces_a_client(tmp_path: Path) -> None:
         until(lambda: call_json(client, "GET", "/v1/catalog/node/c1")["Node"]["TaggedAddresses"])
         until(lambda: "without a token from auto_config" in without_jwt.log())
         assert call(client, "GET", "/v1/agent/self", token="")[0] == 403
+        settings = call_json(client, "GET", "/v1/agent/self")["DebugConfig"]
+        assert settings["DefaultIntentionPolicy"] == "deny"
 
         client.stop()
         jwt.write_text(Issuer().sign(sub="c1"))

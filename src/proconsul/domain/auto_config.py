@@ -47,4 +47,5 @@ class ClientSettings(GoStruct, frozen=True, gc=False):
     verify_server_hostname: bool
     tls_min_version: str
     acl: dict[str, str | bool]
+    default_intention_policy: str
     agent_token: str

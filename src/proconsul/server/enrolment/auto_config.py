@@ -105,5 +105,6 @@ class AutoConfig:
                 "policy_ttl": f"{acl.policy_ttl_s:f}s",
                 "role_ttl": f"{acl.role_ttl_s:f}s",
             },
+            default_intention_policy=acl.default_intention_policy,
             agent_token=secret,
         )
