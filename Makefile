@@ -13,7 +13,7 @@ NODE_BIN := .peers/console-tools/node_modules/.bin
 help:
 	@echo "make demo [ONCE=1]  federate two datacenters through Envoy gateways, and prove it"
 	@echo "make test           all tests and checks"
-	@echo "make soak           longer proofs than CI has time for, 40 minutes"
+	@echo "make soak           longer proofs than CI has time for, over an hour"
 	@echo "make setup          .venv with the locked dependencies (the others run it first)"
 	@echo "make fuzz SECONDS=n every decoder of bytes from outside, with random seeds"
 	@echo "make explore        commands, wake-ups, replication and mesh settings, each for SECONDS=n with random seeds"

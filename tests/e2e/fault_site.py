@@ -195,7 +195,7 @@ class Operator:
             path.write_text(self._site.tokens[host.name])
         line = line.replace("<file with the SecretID>", str(path))
         self._site.start_proxy(
-            host, *shlex.split(line.replace("<WAN address>", f"{host.wan}:8443"))
+            host, *shlex.split(line.replace("<WAN address>:<port>", f"{host.wan}:8443"))
         )
 
     def _restart_agents(self) -> None:

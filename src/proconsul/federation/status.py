@@ -132,6 +132,9 @@ class StatusServer(Protocol):
         ...
 
     @property
+    def has_managed_ca(self) -> bool: ...
+
+    @property
     def has_replication_token(self) -> bool: ...
 
     @property

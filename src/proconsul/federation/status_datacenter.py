@@ -48,7 +48,9 @@ class DatacenterStatus:
         self._state = next((s for s in server.states() if s.datacenter == name), None)
         published = (self._state and self._state.mesh_gateways) or ()
         self._registered = server.local_gateways() if self._is_own else published
-        self._group = faults.GatewayGroup(name, self._registered[:GATEWAYS_MAX])
+        self._group = faults.GatewayGroup(
+            name, self._registered[:GATEWAYS_MAX], server.has_managed_ca
+        )
         self._used: list[Gateway] = []
         self._gateways: list[Gateway] = []
         """Ours come first. If none of ours is used, they are the last ones, which explain the outage."""

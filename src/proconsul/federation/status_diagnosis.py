@@ -15,7 +15,13 @@ from msgspec.structs import replace
 from proconsul.domain.gateway_banner import Banner
 from proconsul.federation.locator import Gateway, GatewaySource, exposed
 from proconsul.federation.status_causes import Cause, Failure, Suspect, is_silent
-from proconsul.federation.status_faults import GatewayGroup, look_there, reissue, restart_agent
+from proconsul.federation.status_faults import (
+    GatewayGroup,
+    enrol_again,
+    look_there,
+    reissue,
+    restart_agent,
+)
 from proconsul.federation.status_probe import ProbeOutcome
 from proconsul.rpc.dialer import DialStage
 
@@ -44,8 +50,11 @@ def own_gateway(gateway: Gateway, outcome: ProbeOutcome, ours: GatewayGroup) -> 
     if failure is None:
         return None
     if failure.cause is Cause.GATEWAY_REFUSED:
-        hint = "If it runs, correct -address, or read in its agent's log what it waits for"
+        hint = "If it runs, correct -address, or read its log and its agent's: it may wait for a valid token"
         return replace(failure, remedy=f"nothing listens there: {group.restart()}. {hint}")
+    if ours.is_managed and failure.cause in _THEIR_CERTIFICATE | _OUR_CERTIFICATE:
+        remedy = enrol_again("the server with that certificate", ours.datacenter)
+        return replace(failure, remedy=remedy)
     if not is_silent(failure):
         return failure
     if failure.timed_out and not outcome.banner:
@@ -95,6 +104,10 @@ class Diagnosis:
         failure, name = outcome.failure, self.theirs.datacenter
         if failure is None:
             return None
+        if self.theirs.is_managed and failure.cause in _OUR_CERTIFICATE:
+            return replace(failure, remedy=enrol_again(self.node, self.here))
+        if self.theirs.is_managed and failure.cause in _THEIR_CERTIFICATE:
+            return replace(failure, remedy=look_there(name))
         if gateway.source is not GatewaySource.CATALOG and failure.hop is DialStage.DIAL:
             return replace(failure, remedy=self._first_contact(gateway))
         if not is_silent(failure):
@@ -172,10 +185,11 @@ class Diagnosis:
     def server(self, node: str, failure: Failure, through: Sequence[ProbeOutcome]) -> Failure:
         """`through` are the diagnosed probes of the gateways on the route, ours first."""
         name = self.theirs.datacenter
-        if failure.cause in _THEIR_CERTIFICATE:
-            return replace(failure, remedy=f"{failure.remedy}. {reissue(node, name)}")
-        if failure.cause in _OUR_CERTIFICATE:
-            return replace(failure, remedy=f"{failure.remedy}. {reissue(self.node, self.here)}")
+        if failure.cause in _THEIR_CERTIFICATE | _OUR_CERTIFICATE:
+            holder = (self.node, self.here) if failure.cause in _OUR_CERTIFICATE else (node, name)
+            if self.theirs.is_managed:
+                return replace(failure, remedy=enrol_again(*holder))
+            return replace(failure, remedy=f"{failure.remedy}. {reissue(*holder)}")
         remedy = f"{restart_agent([node])}. If it is running, check that its RPC port is open"
         if not is_silent(failure) and failure.hop is not DialStage.DIAL:
             return failure

@@ -19,6 +19,9 @@ from proconsul.util.address import host_port
 
 SKEW_S_MAX = 30.0
 """Half of the minute by which the mesh's certificates are backdated (`pki.ca.BACKDATE`)."""
+_UNIT_FILE = "/etc/systemd/system/proconsul-gateway.service"
+_TOKEN_FILE = "/etc/proconsul/tokens/gateway"
+_RESTART_UNIT = "`systemctl restart proconsul-gateway`"
 
 
 def restart_agent(nodes: Sequence[str]) -> str:
@@ -36,6 +39,8 @@ class GatewayGroup(Struct, frozen=True):
 
     datacenter: str
     rows: Sequence[CheckServiceNode]
+    is_managed: bool = False
+    """True if the agents' CA is managed. Such machines have the units and files that `setup` writes."""
 
     @property
     def name(self) -> str:
@@ -55,10 +60,26 @@ class GatewayGroup(Struct, frozen=True):
             for row in self.rows
         )
 
-    def restart(self, *, wan: str = "", flags: str = "") -> str:
-        """Returns the remedy that starts these gateways as they are registered, or with other flags."""
+    def restart(self, *, wan: str = "", new_token: bool = False, exposes: bool = True) -> str:
+        """Returns the remedy that restarts these gateways. `exposes=False` adds -expose-servers."""
+        nodes = [row.node.node for row in self.rows]
+        steps = [restart_agent(nodes)] * self.has_lost_agents
+        if self.is_managed and nodes:
+            flag = f"-wan-address {wan}" if wan else "" if exposes else "-expose-servers"
+            change = (
+                f"set `{flag}` in {_UNIT_FILE}, run `systemctl daemon-reload`, and " if flag else ""
+            )
+            if new_token:
+                change = f"write the SecretID to {_TOKEN_FILE}, and "
+            return "; ".join([*steps, f"on {' and '.join(nodes)}, {change}run {_RESTART_UNIT}"])
+        if self.is_managed:
+            return (
+                f"on the gateway of {self.datacenter}, run {_RESTART_UNIT}. If there is none yet: run "
+                f"`proconsul federation invite {shlex.quote(self.datacenter)} -role gateway`; on a new "
+                "machine, run `proconsul setup -join -` with that line"
+            )
+        flags = " -token-file <file with the SecretID>" if new_token else ""
         command = f"proconsul connect envoy -gateway=mesh -register -expose-servers{flags}"
-        steps = [restart_agent([row.node.node for row in self.rows])] * self.has_lost_agents
         for row in self.rows:
             service = row.service
             lan, registered = (host_port(row.best_address(wan=w)) for w in (False, True))
@@ -71,13 +92,13 @@ class GatewayGroup(Struct, frozen=True):
             )
         return "; ".join(steps) or (
             f"start the gateway of {self.datacenter} as "
-            f"`{command} -address <LAN address> -wan-address <WAN address>`"
+            f"`{command} -address <LAN address>:<port> -wan-address <WAN address>:<port>`"
         )
 
     def remedies(self, suspects: Sequence[Suspect], caller: str) -> str:
         """Returns a sentence for each reason why the gateways of `caller` may not get through."""
         sentences = {
-            Suspect.WAN_ADDRESS: f"If the WAN address is wrong: {self.restart(wan='<WAN address>')}",
+            Suspect.WAN_ADDRESS: f"If the WAN address is wrong: {self.restart(wan='<WAN address>:<port>')}",
             Suspect.FIREWALL: f"If a firewall is closed: allow TCP from the gateways of {caller} "
             f"to {self.wan_addresses}",
             Suspect.GATEWAY_DOWN: f"If the gateway is down or hangs: {self.restart()}",
@@ -99,7 +120,9 @@ class GatewayGroup(Struct, frozen=True):
             return None
         if banner is Banner.SERVERS_NOT_EXPOSED:
             reason = f"{self.name} was started without -expose-servers"
-            return Failure(DialStage.SNI, Cause.SERVERS_NOT_EXPOSED, reason, self.restart())
+            return Failure(
+                DialStage.SNI, Cause.SERVERS_NOT_EXPOSED, reason, self.restart(exposes=False)
+            )
         problem = (
             "lacks service:read or node:read, so it routes only to what it may read"
             if banner is Banner.TOKEN_LACKS_READ
@@ -111,7 +134,7 @@ class GatewayGroup(Struct, frozen=True):
             Cause.GATEWAY_TOKEN,
             f"{self.name} runs, but its token {problem}",
             f"on a server of the primary, run `proconsul acl token create -service-identity {service}`; "
-            + self.restart(flags=" -token-file <file with the SecretID>"),
+            + self.restart(new_token=True),
         )
 
     def no_return_route(self, caller: str) -> Failure:
@@ -152,6 +175,17 @@ def clock_skew(ours: str, theirs: str, ahead_s: float) -> Failure | None:
         f"on {ours} and {theirs}, run `timedatectl set-ntp true`, and likewise on the other machines. "
         "If a server's clock was ahead, restart the agents of the sidecars in its datacenter, which "
         "then get new certificates",
+    )
+
+
+def enrol_again(node: str, datacenter: str) -> str:
+    """Returns the remedy for a server whose certificate from the managed CA is not accepted."""
+    return (
+        f"compare the clocks; on {node}, run `journalctl -u proconsul` to see why its certificate is not "
+        "renewed. If that does not help, enrol it again, which keeps its data: on a server of the primary, "
+        f"run `proconsul federation invite {shlex.quote(datacenter)} -uses 1`; on {node}, run "
+        "`systemctl stop proconsul` (and proconsul-gateway, if it has one) and `proconsul setup -join - "
+        "<the options in the first line of /etc/proconsul/agent.hcl>`"
     )
 
 

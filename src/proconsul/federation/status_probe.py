@@ -26,7 +26,7 @@ from proconsul.net.stream import PeerInfo, PushStream
 from proconsul.rpc import methods
 from proconsul.rpc.connection import RpcClientStream
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
-from proconsul.runtime.scope import run_concurrently
+from proconsul.runtime.scope import TaskScope, run_concurrently
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError, RemoteError
 
@@ -37,6 +37,8 @@ PROBE_S = 3.0
 """Time limit of one probe, including connection and TLS."""
 SILENT_S = 1.0
 """The same for a datacenter that is known to be silent. It is probed only to learn which hop fails."""
+HEDGE_S = 2.1
+"""When a ping is sent again. By then Envoy has ejected a silent gateway (`REMOTE_CONNECT_TIMEOUT_S`)."""
 PROBES_MAX = 32
 """How many probes run at the same time, so that a report does not open too many connections."""
 GATEWAYS_MAX = 16
@@ -175,30 +177,47 @@ class FederationProber:
     async def _ping(
         self, dial: Callable[[float], Awaitable[Stream]], timeout_s: float, clock_of: str = ""
     ) -> ProbeOutcome:
-        async with self._slots:
-            until = self._until(timeout_s)
-            stream: Stream | None = None
-            try:
-                # Slightly later than `until`, because the dialer's own error says more than a timeout.
-                async with asyncio.timeout_at(until + 0.5):
-                    stream = await dial(until)
-                    started = time.perf_counter()
-                    client = RpcClientStream(cast(PushStream, stream))
-                    await client.call("Status.Ping", _EMPTY_MAP)
-                    round_trip_s = time.perf_counter() - started
-                ahead_s = await _clock_ahead_s(client, clock_of, until + 0.5) if clock_of else 0.0
-                return ProbeOutcome(None, round_trip_s, stream.peer, ahead_s)
-            except (ProconsulError, TimeoutError) as error:
-                return ProbeOutcome(failure_of(error))
-            finally:
-                if stream is not None:
-                    stream.abort()
+        """Hedges a late ping with a second connection, and returns the first one's failure if both fail.
+
+        Lost packets, or one dead gateway among several, can use up the time of a single connection.
+        """
+        async with self._slots, TaskScope("ping") as scope:
+            attempt = partial(_ping_once, dial, self._until(timeout_s), clock_of)
+            first: asyncio.Task[ProbeOutcome] = scope.spawn("first", attempt())
+            await scope.ended(HEDGE_S)
+            if not first.done():
+                second: asyncio.Task[ProbeOutcome] = scope.spawn("second", attempt())
+                for finished in asyncio.as_completed([first, second]):
+                    if (outcome := await finished).is_ok:
+                        return outcome
+            return await first
 
     def _timeout_s(self, datacenter: str) -> float:
         return SILENT_S if self._is_silent(datacenter) else PROBE_S
 
     def _until(self, timeout_s: float) -> float:
         return min(self._deadline, asyncio.get_running_loop().time() + timeout_s)
+
+
+async def _ping_once(
+    dial: Callable[[float], Awaitable[Stream]], until: float, clock_of: str
+) -> ProbeOutcome:
+    stream: Stream | None = None
+    try:
+        # Slightly later than `until`, because the dialer's own error says more than a timeout.
+        async with asyncio.timeout_at(until + 0.5):
+            stream = await dial(until)
+            started = time.perf_counter()
+            client = RpcClientStream(cast(PushStream, stream))
+            await client.call("Status.Ping", _EMPTY_MAP)
+            round_trip_s = time.perf_counter() - started
+        ahead_s = await _clock_ahead_s(client, clock_of, until + 0.5) if clock_of else 0.0
+        return ProbeOutcome(None, round_trip_s, stream.peer, ahead_s)
+    except (ProconsulError, TimeoutError) as error:
+        return ProbeOutcome(failure_of(error))
+    finally:
+        if stream is not None:
+            stream.abort()
 
 
 async def _clock_ahead_s(

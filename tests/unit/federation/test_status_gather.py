@@ -58,6 +58,7 @@ class Looker:
     is_leader: bool = True
     replication: ReplicationStatus | None = None
     fails_with: Exception | None = None
+    has_managed_ca: bool = False
     has_replication_token: bool = False
     publishing_error: str = ""
     read_fails_with: Exception | None = None
@@ -236,6 +237,41 @@ def test_local_gateway_down(authority: TestAuthority) -> None:
             assert row["Gateways"][0]["LastDial"] == "failed"
             assert "connection refused" in row["Reason"]
             assert "start the gateway" in row["Remedy"]
+
+    run(main)
+
+
+def test_remedies_name_the_units_and_commands_of_setup_if_the_ca_is_managed(
+    authority: TestAuthority,
+) -> None:
+    async def main() -> None:
+        async with world(authority, theirs=authority.server("other", "dc2")) as w:
+            w.looker.has_managed_ca = True
+            remedy = (await w.row())["Remedy"]
+            assert "`proconsul federation invite dc2 -uses 1`" in remedy
+            assert "cert_file" not in remedy
+        async with world(authority, remote_at=closed_port()) as w:
+            w.looker.has_managed_ca = True
+            remedy = (await w.row())["Remedy"]
+            assert "`systemctl restart proconsul-gateway`" in remedy
+            assert "connect envoy" not in remedy
+
+    run(main)
+
+
+def test_one_stalled_connection_does_not_fail_a_probe(authority: TestAuthority) -> None:
+    async def main() -> None:
+        async with world(authority) as w:
+            delays_s = [0, 60]
+
+            async def connect(*arguments: Any) -> Any:
+                await asyncio.sleep(delays_s.pop())
+                return await w.looker.connect(*arguments)
+
+            prober = status_probe.FederationProber(
+                "consul", w.looker.dialer, connect, soon(50), lambda _: False
+            )
+            assert (await prober.ping_through(w.looker.locator.known("dc2")[0], "dc2")).is_ok
 
     run(main)
 

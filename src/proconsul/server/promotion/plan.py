@@ -96,6 +96,8 @@ class Planner:
         if primary == request.target and (latest.primary == primary or not request.force):
             return PromotionPlan(primary, primary)
         findings = dict(self._findings(request, members, responses))
+        if not any(member.tags.get("dc") == request.target for member in members):
+            findings.clear()  # a mistyped name would otherwise be blamed on the replication tokens
         findings.update(self._availability(request, members, responses))
         return PromotionPlan(
             primary,

@@ -130,6 +130,7 @@ async def test_refusals_name_the_server_and_the_remedy(tmp_path: Path) -> None:
         with pytest.raises(ProconsulError, match='acl = "write"'):
             await fed.promote("dc2", token=await token("weak", rules='operator = "write"'))
         assert "choose one of dc1, dc2" in await refusals("dc9")
+        assert "acl.tokens.replication" not in await refusals("dc9")
         for secret in ("", await token("scoped", rules=t.MANAGEMENT_RULES, datacenters=["dc1"])):
             fed.replication_tokens["dc1"] = secret
             assert "dc1.dc1 could not copy from dc2" in await refusals()
