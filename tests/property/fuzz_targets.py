@@ -382,10 +382,10 @@ def _filled(type_: Any, depth: int = 0) -> Any:
         return from_map({"Kind": "service-defaults", "Name": "web", "Protocol": "http"})
     if type_ is msgspec.Raw:
         return raw_bytes(b"value")
-    if origin is tuple:
-        return (_filled(get_args(type_)[0], depth + 1),)
     if origin is list:
         return [_filled(get_args(type_)[0], depth + 1)] if depth < 6 else []
+    if origin is tuple:
+        return tuple(_filled(item, depth + 1) for item in get_args(type_) if item is not ...)
     if origin is dict:
         key, value = get_args(type_)
         return {_filled(key, depth): _filled(value, depth + 1)} if depth < 6 else {}

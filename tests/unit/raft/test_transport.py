@@ -11,6 +11,7 @@ from unittest.mock import Mock
 import pytest
 from memory_stream import MemoryStream, memory_pair
 from raft_support import soon
+from scheduling import use_clock
 from typing_extensions import override
 
 from proconsul.net.buffer import StreamError
@@ -332,6 +333,7 @@ def test_unfinished_requests_are_limited_over_all_connections() -> None:
     async def run() -> None:
         server, handler = Transport(_nowhere), _Handler()
         server._inbound = unfinished = ByteBudget[Holder](9 << 19)
+        use_clock(float)
         pairs = [memory_pair() for _ in range(5)]
         serving = [asyncio.create_task(server.serve(theirs, handler)) for _, theirs in pairs]
         for ours, _ in pairs:

@@ -53,7 +53,7 @@ def test_servers_and_agents_refuse_the_same_services(fields: dict[str, Any], tex
 
 
 def test_long_tags_many_checks_and_kinds_of_later_versions_are_accepted() -> None:
-    server, service = ServerInMemory(), replace(WEB, kind="api-gateway", tags=[LONG] * 20)
+    server, service = ServerInMemory(), replace(WEB, kind="destination", tags=[LONG] * 20)
     check = c.HealthCheck(service_id="web", service_tags=service.tags, output=LONG * 10)
     checks = [replace(check, check_id=str(number)) for number in range(300)]
     server.call(methods.CATALOG_REGISTER, registration(service=service, checks=checks))

@@ -307,6 +307,7 @@ def test_a_fast_client_too_gets_a_large_response_over_several_loop_iterations() 
     async def run() -> None:
         written: list[int] = []
         server = HttpServer(lambda _request: Response(200, bytes(8 << 20)))
+        use_clock(float)
         connection = HttpConnection(server)
         transport = Mock(asyncio.Transport, get_extra_info={"sslcontext": "TLS"}.get)
         transport.writelines = lambda chunks: written.append(sum(map(len, chunks)))
