@@ -114,3 +114,21 @@ def _exclusions(deployment: Deployment) -> None:
     deployment.redirect(host, "web", namespace, "-node-name=dc1-c1")
     assert deployment.curl(f"http://{host.lan}:{port}") == REFUSED
     deployment.gets("open", "http://api.virtual.consul")
+
+
+def test_an_address_that_two_services_claim_is_refused(worlds: Worlds) -> None:
+    with worlds(spec(DatacenterSpec("dc1", clients=1))) as world:
+        deployment, host = Deployment(world, Mode="transparent"), world.host("dc1-s1")
+        mesh, port = deployment.mesh, deployment.outsider(host, "outside")
+        url, clusters = f"http://{host.lan}:{port}", f"http://{_admin(deployment)}/clusters"
+        for name in ("one", "two"):
+            mesh.intention("web", name, "allow")
+        for address in ("pay.example", host.lan):
+            deployment.gets("outside", f"-HHost: {address}", url)
+            for name in ("one", "two"):
+                destination = {"Addresses": [address], "Port": port}
+                mesh.configure("service-defaults", name, Protocol="http", Destination=destination)
+            # A single claim also fails calls here, since no gateway runs. It has a cluster, though.
+            deployment.gets(REFUSED, f"-HHost: {address}", url)
+            becomes(lambda: "destination." in deployment.curl(clusters), False)
+            assert deployment.curl(f"-HHost: {address}", url) == REFUSED

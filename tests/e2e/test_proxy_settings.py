@@ -197,6 +197,7 @@ def test_connections_beyond_the_limit_are_closed(services: Services) -> None:
 def test_the_mesh_entry_decides_what_the_application_sees(services: Services) -> None:
     services.mesh.configure("mesh", "mesh")
     eventually(lambda: "/svc/web" in services.call_api()["headers"].get(XFCC, ""))
+    assert "SANITIZE_SET" in str(services.api.admin.api.get("/config_dump"))
     wanted = {
         "InsecureDisablePathNormalization": True,
         "MergeSlashes": True,

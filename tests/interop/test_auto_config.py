@@ -2,21 +2,32 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import socket
 from contextlib import closing
 from pathlib import Path
 
 import pytest
-from acl_support import MASTER, acl_ready, acls, call, call_json
+from acl_support import acl_ready, acls, call, call_json
 from agent_support import OURS, Agents, until
 from issuer_support import Issuer, public_pem
 from login_support import acl, run
+from msgspec.structs import replace
 
+from proconsul.config.auto_config import FILE, received_token
+from proconsul.domain.auto_config import AutoConfigRequest, ClientSettings
+from proconsul.domain.base import decode, encode
+from proconsul.net.tls_config import TlsConfig, TlsContexts
+from proconsul.rpc.dialer import Destination
+from proconsul.rpc.insecure import InsecureCaller
+from proconsul.rpc.methods import AUTO_CONFIG_REQUEST
 from proconsul.testing.certs import TestAuthority
+from proconsul.util.errors import ProconsulError
 
 pytestmark = pytest.mark.peer
 
+ROOT = [{"Name": "global-management"}]
 QUESTION = b"\0\1\0\0\0\1\0\0\0\0\0\0\3web\7service\6consul\0\0\1\0\1"
 
 
@@ -25,6 +36,20 @@ def resolves_web(address: str) -> bool:
         resolver.settimeout(60)
         resolver.sendto(QUESTION, (address, 8600))
         return socket.inet_aton(address) in resolver.recv(512)
+
+
+def token_for(address: str, ca_file: str, request: AutoConfigRequest) -> str:
+    async def send() -> str:
+        tls = TlsContexts(TlsConfig(ca_file=ca_file, verify_outgoing=True))
+        caller, server = (
+            InsecureCaller(tls, "consul.", address),
+            Destination("dc1", "", (address, 8300)),
+        )
+        deadline = asyncio.get_running_loop().time() + 60
+        body = await caller.call(server, AUTO_CONFIG_REQUEST.name, encode(request), deadline)
+        return decode(body, ClientSettings).agent_token
+
+    return asyncio.run(send())
 
 
 def test_only_the_right_jwt_introduces_a_client(tmp_path: Path) -> None:
@@ -49,8 +74,10 @@ def test_only_the_right_jwt_introduces_a_client(tmp_path: Path) -> None:
         client = agents.client(
             OURS, "c1", auto_config=auto, service={"name": "web"}, ports={}, **tls
         )
+        fake = {"Description": 'Auto Config Token for Node "c3"', "Local": True, "Policies": ROOT}
+        imitation = call_json(server, "PUT", "/v1/acl/token", fake)["SecretID"]
         without_jwt = agents.client(
-            OURS, "c3", server, auto_encrypt={"tls": True}, **tls, **acls(agent=MASTER)
+            OURS, "c3", server, auto_encrypt={"tls": True}, **tls, **acls(agent=imitation)
         )
         until(lambda: "Failed JWT claim assertion" in client.log())
         jwt.write_text(issuer.sign(sub="c1"))
@@ -59,6 +86,20 @@ def test_only_the_right_jwt_introduces_a_client(tmp_path: Path) -> None:
         assert call(client, "GET", "/v1/agent/self", token="")[0] == 403
         settings = call_json(client, "GET", "/v1/agent/self")["DebugConfig"]
         assert settings["DefaultIntentionPolicy"] == "deny"
+
+        request = AutoConfigRequest("dc1", "c1", settings["NodeID"], jwt.read_text())
+        with pytest.raises(ProconsulError, match="another node is named c1"):
+            token_for(server.address, files.ca, request)
+        (stored,) = tmp_path.rglob(FILE)
+        own = received_token(str(stored.parent))
+        assert token_for(server.address, files.ca, replace(request, earlier_token=own)) == own
+
+        request = AutoConfigRequest("dc1", "c4", "", issuer.sign(sub="c4"))
+        first = token_for(server.address, files.ca, request)
+        assert token_for(server.address, files.ca, request) == first
+        token = call_json(server, "GET", "/v1/acl/token/self", token=first)
+        call_json(server, "PUT", f"/v1/acl/token/{token['AccessorID']}", token | {"Policies": ROOT})
+        assert token_for(server.address, files.ca, request) != first
 
         client.stop()
         jwt.write_text(Issuer().sign(sub="c1"))

@@ -13,7 +13,7 @@ from proconsul.app import build
 from proconsul.cluster import tls_files
 from proconsul.cluster.discovery.resolver import JoinResolver, installed_discover, split_host_port
 from proconsul.cluster.rate import Backoff
-from proconsul.config.auto_config import FILE, received
+from proconsul.config.auto_config import FILE, received, received_token
 from proconsul.config.load import load_config
 from proconsul.config.model import AgentConfig
 from proconsul.domain.auto_config import AutoConfigRequest, ClientSettings
@@ -55,7 +55,13 @@ async def _request(config: AgentConfig, caller: InsecureCaller) -> ClientSetting
             jwt = auto.intro_token or await asyncio.to_thread(
                 Path(auto.intro_token_file).read_text, "ascii"
             )
-            request = AutoConfigRequest(config.datacenter, config.node_name, config.node_id, jwt)
+            request = AutoConfigRequest(
+                config.datacenter,
+                config.node_name,
+                config.node_id,
+                jwt,
+                received_token(config.data_dir),
+            )
             server = Destination(config.datacenter, "", address)
             body = await caller.call(
                 server, AUTO_CONFIG_REQUEST.name, encode(request), clock() + CALL_S

@@ -12,7 +12,7 @@ from proconsul.agent.agent import Agent
 from proconsul.agent.mesh.auto_encrypt import AutoEncrypt, AutoEncryptSettings
 from proconsul.app import build
 from proconsul.cluster.retry_join import Resolver
-from proconsul.config.auto_config import received
+from proconsul.config.auto_config import received_token
 from proconsul.config.model import AgentConfig
 from proconsul.net.dns_exchange import DnsError, lookup_host
 from proconsul.rpc.insecure import InsecureCaller
@@ -65,8 +65,7 @@ def create(config: AgentConfig, agent: Agent, resolver: Callable[[], Resolver]) 
     tls = agent.core.tls
     assert tls is not None, "a client with auto_encrypt.tls has contexts"
     # Servers sign only for the token from auto_config, also if the operator has set another agent token.
-    issued = received(config.data_dir).tree if config.auto_config.enabled else {}
-    issued_token = issued.get("acl", {}).get("tokens", {}).get("agent")
+    issued_token = received_token(config.data_dir) if config.auto_config.enabled else ""
     settings = AutoEncryptSettings(
         identity=build.identity(config),
         dns_names=config.auto_encrypt.dns_san,

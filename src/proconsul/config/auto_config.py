@@ -29,6 +29,11 @@ def received(data_dir: str) -> ConfigSource:
         raise ConfigError(f"cannot read {path}: {error}") from None
 
 
+def received_token(data_dir: str) -> str:
+    """Returns the agent token from the servers, or "". Raises `ConfigError`."""
+    return str(received(data_dir).tree.get("acl", {}).get("tokens", {}).get("agent", ""))
+
+
 def implied_sources(merged: Merged) -> list[ConfigSource]:
     """Returns the sources that rank between the defaults and the operator's own settings."""
     if merged.get(_SERVER):
@@ -40,25 +45,25 @@ def implied_sources(merged: Merged) -> list[ConfigSource]:
     return [certificate, received(merged.get("data_dir", ""))]
 
 
-def build(merged: Merged, warnings: list[str]) -> model.AutoConfigSection:
+def build(merged: Merged) -> model.AutoConfigSection:
     tree = merged.get("auto_config", {})
     return model.AutoConfigSection(
         enabled=tree.get("enabled", False),
         intro_token=os.environ.get("CONSUL_INTRO_TOKEN") or tree.get("intro_token", ""),
         intro_token_file=tree.get("intro_token_file", ""),
         server_addresses=tuple(tree.get("server_addresses", ())),
-        rules=_rules(merged, warnings) if merged.get(_SERVER) else None,
+        rules=_rules(merged) if merged.get(_SERVER) else None,
     )
 
 
-def _rules(merged: Merged, warnings: list[str]) -> IntroRules:
+def _rules(merged: Merged) -> IntroRules:
     from proconsul.domain.filters.cache import compile_filter
 
     static = dict(merged.get(_STATIC, {}))
     if not static.pop("allow_reuse", True):
-        warnings.append(
-            f"{_STATIC}.allow_reuse = false has no effect: a JWT works until it expires"
-        )
+        key = f"{_STATIC}.allow_reuse"
+        text = f"{key} = false cannot be enforced: a JWT works until it expires"
+        raise merged.error(key, text, "Remove it, and issue short-lived JWTs")
     assertions = tuple(static.pop("claim_assertions", ()))
     for key in ("expiration_leeway", "not_before_leeway", "clock_skew_leeway"):
         static[f"{key}_ns"] = int(static.pop(key, 0) * 1e9)

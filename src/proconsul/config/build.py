@@ -142,7 +142,7 @@ class Builder:
             tls_https=tls_https,
             encrypt=self._encryption(),
             connect=self._connect(),
-            auto_config=auto_config.build(self._m, self._warnings),
+            auto_config=auto_config.build(self._m),
             auto_encrypt=automatic,
             agent_ca=section(model.AgentCaSection, get("agent_ca", {}).get),
             limits=self._limits(),

@@ -8,11 +8,20 @@ from msgspec import Struct
 
 from proconsul.domain.acl.bindings import interpolate
 from proconsul.domain.acl.claims import JwtConfig
+from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.base import GoStruct
 from proconsul.domain.errors import DomainError
 
-TOKEN_DESCRIPTION = "Auto Config Token for Node "
+TOKEN_DESCRIPTION = 'Auto Config Token for Node "{}"'
 _NODE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
+
+
+def introduced_node(token: ACLToken | None) -> str:
+    """Returns the node to which `auto_config` gave the token, or "". Imitating one takes `acl:write`."""
+    if token is None or not token.local or token.auth_method or token.expires_ns is not None:
+        return ""
+    nodes = (identity.node_name for identity in token.node_identities or ())
+    return next((node for node in nodes if token.description == TOKEN_DESCRIPTION.format(node)), "")
 
 
 class IntroRules(Struct, frozen=True):
@@ -34,6 +43,8 @@ class AutoConfigRequest(GoStruct, frozen=True, gc=False):
     node: str = ""
     node_id: str = ""
     jwt: str = ""
+    earlier_token: str = ""
+    """Proves that the caller is the node that got this token. A node ID is public, and proves nothing."""
 
 
 class ClientSettings(GoStruct, frozen=True, gc=False):

@@ -51,7 +51,7 @@ def http_filter(
     if is_guarded:
         add(name=RBAC_FILTER, typed_config=pack(rbac_pb2.RBAC(rules={})))
         manager.normalize_path.value = True  # else `/a/../admin` passes a rule (CVE-2024-10005)
-        manager.forward_client_cert_details = "APPEND_FORWARD"  # tells the application who calls
+        manager.forward_client_cert_details = "SANITIZE_SET"  # callers cannot forge an element
         details = manager.set_current_client_cert_details
         details.subject.value = details.cert = details.chain = details.dns = details.uri = True
         manager.local_reply_config.mappers.add(

@@ -58,6 +58,8 @@ class Outbound(Struct, frozen=True):
     instances: dict[Dialed, UpstreamTarget]
     """The instances that are dialed directly."""
     mesh_destinations_only: bool
+    ambiguous: tuple[Dialed, ...]
+    """Several services claim these addresses. Calls are refused, as they would leave without mutual TLS."""
 
 
 class Interception(Struct, frozen=True):
@@ -70,8 +72,11 @@ class Interception(Struct, frozen=True):
 
 def add_outbound(assembly: Assembly, source: str, outbound: Outbound) -> None:
     """Adds the outbound listener of the service `source`, with its routes and clusters."""
-    filters: dict[Dialed, bytes] = {}
-    http_hosts: dict[int, dict[str, CompiledDiscoveryChain]] = {}
+    filters = dict.fromkeys(outbound.ambiguous, encode(_refusal()))
+    http_hosts: dict[int, dict[str, CompiledDiscoveryChain | None]] = {}
+    for dialed in outbound.ambiguous:
+        if not is_ip(dialed.host):
+            http_hosts.setdefault(dialed.port, {})[dialed.host] = None
     for dialed, upstream in outbound.upstreams.items():
         chain = upstream.chain
         name = f"{chain.service_name}:{dialed.host}:{dialed.port}"
@@ -104,8 +109,14 @@ def _host_routes_name(port: int) -> str:
     return f"destinations~{port}"
 
 
-def _host_routes(port: int, chains: dict[str, CompiledDiscoveryChain], is_open: bool) -> Part:
-    hosts = [virtual_host(chain, [host, f"{host}:{port}"]) for host, chain in chains.items()]
+def _host_routes(
+    port: int, chains: dict[str, CompiledDiscoveryChain | None], is_open: bool
+) -> Part:
+    """A host without a chain has no routes, so Envoy responds with 404."""
+    hosts = []
+    for host, chain in chains.items():
+        domains = [host, f"{host}:{port}"]
+        hosts.append(virtual_host(chain, domains) if chain else {"name": host, "domains": domains})
     others = [single_route(PASSTHROUGH, 0)] if is_open else []
     yield routes_resource(_host_routes_name(port), hosts + others)
 

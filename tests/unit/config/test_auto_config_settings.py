@@ -34,6 +34,12 @@ def test_a_client_sends_its_jwt_only_to_verified_servers() -> None:
         example("auto-config.md", 1, "server = false")
 
 
+def test_single_use_of_jwts_is_not_promised() -> None:
+    once = "auto_config { authorization { static { allow_reuse = false } } }"
+    with pytest.raises(ProconsulError, match="allow_reuse = false cannot be enforced"):
+        example("auto-config.md", 0, f"{SERVER} {once}")
+
+
 def test_nested_blocks_configure_the_login_to_vault() -> None:
     access = parse_vault(example("vault.md", 1, SERVER).connect.ca_config).access
     assert dict(access.approle_params)["role_id_file_path"] == "/run/secrets/vault/role-id"

@@ -30,6 +30,9 @@ from proconsul.rpc import methods
 from proconsul.util.address import is_ip
 from proconsul.util.steps import Steps
 
+TAGGED_MAX, DIRECT_MAX = 32, 1024
+"""Limits for the addresses from one service's registrations, because all upstreams share one listener."""
+
 
 class _Allowed(NamedTuple):
     """The defaults let no connection pass."""
@@ -70,12 +73,14 @@ def collect_transparent(
         claims += section.value or ()
         yield
     targets = {claim.dialed: claim.target for claim in _granted(claims, inputs)}
+    denied = {claim.dialed for claim in claims} - targets.keys()
     settings = proxy.transparent_proxy or TransparentProxyConfig()
     outbound = Outbound(
         Bind(OUTBOUND_LISTENER, "127.0.0.1", settings.outbound_listener_port or OUTBOUND_PORT),
         {key: to for key, to in targets.items() if isinstance(to, ResolvedUpstream)},
         {key: to for key, to in targets.items() if isinstance(to, UpstreamTarget)},
         allowed.mesh_destinations_only,
+        tuple(sorted(key for key in denied if not _is_reserved(key.host))),
     )
     is_permissive = allowed.mutual_tls_mode == PERMISSIVE
     return outbound, Interception(proxy.local_service_port, is_permissive, settings.dialed_directly)
@@ -99,10 +104,22 @@ def _claims(
     if upstream is not None:
         for address in implicit.addresses:
             yield _Claim(Dialed(address), name, upstream, is_assigned=True)
-        for address in filter(is_ip, local.virtual):
+        for address in _limited(local.virtual, TAGGED_MAX, name, inputs):
             yield _Claim(_dialed(address), name, upstream)
-    for address in filter(is_ip, local.dialed_directly):
+    for address in _limited(local.dialed_directly, DIRECT_MAX, name, inputs):
         yield _Claim(_dialed(address), name, collector.local_target(name))
+
+
+def _limited(hosts: Iterable[str], limit: int, service: str, inputs: ProxyInputs) -> list[str]:
+    addresses = sorted(filter(is_ip, hosts))
+    if len(addresses) > limit:
+        name = f"each address of {service} after the first {limit}"
+        inputs.leave_out(name, "there are too many, so call the service by its virtual IP")
+    return addresses[:limit]
+
+
+def _is_reserved(host: str) -> bool:
+    return is_ip(host) and any(ip_address(host) in network for network in RESERVED_NETWORKS)
 
 
 def _dialed(host: str, port: int = 0) -> Dialed:
@@ -127,7 +144,7 @@ def _granted(claims: Iterable[_Claim], inputs: ProxyInputs) -> Iterator[_Claim]:
         name = f"the address {host} of {' and '.join(services)}"
         if assigned := [claim for claim in rivals if claim.is_assigned]:
             yield assigned[0]
-        elif is_ip(host) and any(ip_address(host) in network for network in RESERVED_NETWORKS):
+        elif _is_reserved(host):
             inputs.leave_out(name, "it is reserved, so choose another one")
         elif len(services) > 1:
             inputs.leave_out(name, "it is ambiguous, so give each service its own")

@@ -44,6 +44,12 @@ def interpolate(text: str, variables: Mapping[str, str]) -> str:
     return _VARIABLE.sub(value, text)
 
 
+def empty_variables(rule: t.ACLBindingRule, variables: Mapping[str, str]) -> list[str]:
+    """Returns the variables that the rule uses, and for which the caller has no value."""
+    text = rule.bind_name + (rule.bind_vars.name if rule.bind_vars else "")
+    return [name for name in map(str.strip, _VARIABLE.findall(text)) if not variables.get(name)]
+
+
 def bound_name(rule: t.ACLBindingRule, variables: Mapping[str, str]) -> str:
     """Returns the name of the service, node, role or policy of a rule. Raises `DomainError`."""
     if rule.bind_type not in _NAMES:

@@ -112,6 +112,13 @@ class Logins:
         await store_if_linked(
             self._system, [t.ACLLink(name=name) for name in names[bindings.POLICY]]
         )
+        for rule in rules:  # otherwise, `admin${value.x}` would bind `admin`
+            empty = bindings.empty_variables(rule, identity.variables)
+            if empty and self._grants(rule, identity):
+                raise PermissionDeniedError(
+                    f"binding rule {rule.id}: {empty[0]} is missing or empty: "
+                    "supply it, or require it in the rule's selector"
+                )
         here = self._context.datacenter
         return t.ACLToken(
             policies=self._links(POLICIES, names[bindings.POLICY]),
@@ -120,6 +127,14 @@ class Logins:
             node_identities=[t.ACLNodeIdentity(name, here) for name in names[bindings.NODE]],
             templated_policies=templates,
         )
+
+    def _grants(self, rule: t.ACLBindingRule, identity: bindings.LoginIdentity) -> bool:
+        """False if the rule names a role or policy that does not exist."""
+        if rule.bind_type == bindings.ROLE:
+            return bool(self._links(ROLES, [bindings.bound_name(rule, identity.variables)]))
+        if rule.bind_type == bindings.POLICY:
+            return bool(self._links(POLICIES, [bindings.bound_name(rule, identity.variables)]))
+        return True
 
     def _links(self, table: Table[Named], names: list[str]) -> list[t.ACLLink]:
         """Returns links to those roles or policies that exist."""

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from proconsul.domain import connect as ca
 from proconsul.domain import options as o
-from proconsul.domain.auto_config import TOKEN_DESCRIPTION
+from proconsul.domain.auto_config import introduced_node
 from proconsul.domain.errors import CONNECT_DISABLED
 from proconsul.domain.spiffe import SpiffeServiceId
 from proconsul.net.tls_config import TlsContexts
@@ -121,11 +121,12 @@ class AutoEncryptEndpoints:
         context, config = self._context, self._context.config
         if not config.connect_enabled:
             raise RequestError(CONNECT_DISABLED)
+        node = ""
         if not config.auto_encrypt:
             if not config.auto_config:
                 raise RequestError(AUTO_ENCRYPT_OFF)
             token = context.store.acl.token_by_secret(request.token).value
-            if token is None or not token.description.startswith(TOKEN_DESCRIPTION):
+            if not (node := introduced_node(token)):
                 raise RequestError(f"{AUTO_ENCRYPT_OFF} without a token from auto_config")
         if request.datacenter not in ("", context.datacenter):
             raise RequestError("insecure dialing prohibited between datacenters")
@@ -137,6 +138,7 @@ class AutoEncryptEndpoints:
             raise RequestError(
                 "SPIFFE ID in CSR must be an agent ID: services get certificates from their agent"
             )
+        require(not node or issued.agent == node)
         return ca.SignedResponse(
             issued_cert=issued,
             connect_ca_roots=roots,

@@ -18,6 +18,7 @@ from proconsul.domain.auto_config import (
     AutoConfigRequest,
     ClientSettings,
     IntroRules,
+    introduced_node,
 )
 from proconsul.domain.enrolment import Site
 from proconsul.domain.errors import DomainError, PermissionDeniedError
@@ -48,27 +49,28 @@ class AutoConfig:
             if not await run_steps(selector.select([identity.fields])):
                 raise PermissionDeniedError(f"Failed JWT claim assertion: {assertion}")
         site = self._sites.local(request.node.lower())
+        earlier = self._context.store.acl.token_by_secret(request.earlier_token).value
+        secret = request.earlier_token if introduced_node(earlier) == request.node else ""
+        needs_token = self._context.config.acl.enabled and not secret
         if any(
-            row.is_server or (row.is_alive and row.node_id != request.node_id)
+            row.is_server or (row.is_alive and (needs_token or row.node_id != request.node_id))
             for row in site.holders
         ):
             raise DomainError(f"another node is named {request.node}: choose another node_name")
-        async with self._lock:
-            secret = await self._token(request.node) if self._context.config.acl.enabled else ""
+        if needs_token:
+            async with self._lock:
+                secret = await self._token(request.node)
         log.info("configured a client: node=%s", request.node)
         return self._settings(site, secret)
 
     async def _token(self, node: str) -> str:
-        """Returns the secret of the node's token. A repeated call creates no further one."""
+        """Returns the secret of a token with only the node's identity. It is created once."""
         context, found = self._context, list[t.ACLToken]()
-        description = f'{TOKEN_DESCRIPTION}"{node}"'
         identities = [t.ACLNodeIdentity(node, context.datacenter)]
 
         def collect(token: t.ACLToken) -> bool:
-            if token.local and (token.description, token.node_identities) == (
-                description,
-                identities,
-            ):
+            more = (token.policies, token.roles, token.service_identities, token.templated_policies)
+            if token.node_identities == identities and introduced_node(token) and not any(more):
                 found.append(token)
             return False
 
@@ -78,7 +80,7 @@ class AutoConfig:
         token = t.ACLToken(
             accessor_id=str(uuid.uuid4()),
             secret_id=str(uuid.uuid4()),
-            description=description,
+            description=TOKEN_DESCRIPTION.format(node),
             node_identities=identities,
             local=True,
             raw_create_time=raw_time(context.unix_ns()),

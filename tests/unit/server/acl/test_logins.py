@@ -216,3 +216,19 @@ async def test_the_read_only_policy_is_stored_on_first_use_even_in_a_secondary(
         ):
             with pytest.raises(ProconsulError, match=r"not permitted|cannot be prefixed"):
                 await world.rpc("dc1", method, **fields)
+
+
+@on_a_loop
+async def test_a_missing_claim_does_not_shorten_a_bound_name(tmp_path: Path) -> None:
+    async with federation(tmp_path, 1) as world:
+        await world.rpc("dc1", methods.ACL_ROLE_SET, role=t.ACLRole(name="admin"))
+        for kind, name, variables in (
+            ("role", "admin${value.team}", None),
+            ("service", "admin${ value.team }", None),
+            ("policy", "global-management${value.team}", None),
+            ("templated-policy", "builtin/node", t.ACLTemplateVariables("a${value.team}")),
+        ):
+            await set_method(world, "dc1", kind)
+            await bind(world, "dc1", kind, name, auth_method=kind, bind_vars=variables)
+            with pytest.raises(ProconsulError, match="team is missing or empty"):
+                await login(world, "dc1", kind)

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from server_support import running, server_config
 
-from proconsul.agent.proxies.transparent import _Claim, _granted
+from proconsul.agent.proxies.transparent import DIRECT_MAX, TAGGED_MAX, _Claim, _claims, _granted
 from proconsul.domain import virtual_ips as v
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
@@ -41,6 +41,17 @@ def test_no_service_takes_over_the_address_of_a_destination(port: int, granted: 
         _Claim(Dialed("10.0.0.1", port), "other", target),
     ]
     assert [claim.service for claim in _granted(claims, inputs)] == granted
+
+
+def test_registrations_claim_a_limited_number_of_addresses() -> None:
+    many, left_out = {str(ip_address("10.0.0.0") + number) for number in range(3000)}, []
+    inputs: Any = SimpleNamespace(leave_out=lambda name, _reason: left_out.append(name))
+    instances = SimpleNamespace(virtual=many, dialed_directly=many)
+    collector: Any = SimpleNamespace(
+        collect=str, local_target=str, local_instances=lambda _: instances
+    )
+    claims = list(_claims(v.ImplicitUpstream(addresses=("240.0.0.1",)), collector, inputs))
+    assert (len(claims), len(left_out)) == (1 + TAGGED_MAX + DIRECT_MAX, 2)
 
 
 @pytest.mark.parametrize(
