@@ -91,6 +91,32 @@ def test_callers_need_a_certificate_of_the_mesh(mesh: Mesh, tmp_path: Path) -> N
     assert not echoes(mesh.secured(foreign.certificate, foreign.key))
 
 
+def test_settings_that_need_envoy_are_named(mesh: Mesh, capfd: pytest.CaptureFixture[str]) -> None:
+    machine, output = mesh.machine, list[str]()
+    tls = {"Incoming": {"TLSMinVersion": "TLSv1_2"}}
+    machine.agent.put("/v1/config", {"Kind": "mesh", "TLS": tls})
+    port = machine.register("modest", mesh.application)
+    mesh.start("proxy", "modest")
+    until(lambda: machine.dial(port))
+    machine.register(
+        "modest", mesh.application, Mode="transparent", AccessLogs={"Enabled": True},
+        Config={"max_inbound_connections": 1},
+    )  # fmt: skip
+
+    def has_warned() -> bool:
+        output.extend(capfd.readouterr())
+        names = ("transparent mode", "AccessLogs", "max_inbound_connections", "TLS")
+        text = "".join(output)
+        assert all(f"ignores {name}" in text for name in names), text
+        return True
+
+    until(has_warned)
+    assert (
+        main(["config", "delete", f"-http-addr={machine.host}:8500", "-kind=mesh", "-name=mesh"])
+        == 0
+    )
+
+
 def test_envoy_calls_and_is_called_and_only_forbidden_connections_are_cut(mesh: Mesh) -> None:
     machine, api_to_db = mesh.machine, mesh.machine.port()
     machine.register("api", mesh.application, Upstreams=[machine.upstream("db", api_to_db)])

@@ -13,6 +13,10 @@ from proconsul.util.address import Address
 LOOPBACK, ANY_ADDRESS = "127.0.0.1", "0.0.0.0"
 SERVICE, PREPARED_QUERY = "service", "prepared_query"
 LOCAL_CONNECT_TIMEOUT_S, HANDSHAKE_TIMEOUT_S, CONNECT_TIMEOUT_S = 1.0, 10.0, 10.0
+_ENVOY_ONLY = {
+    "max_inbound_connections", "max_request_headers_kb", "local_request_timeout_ms", "limits",
+    "passive_health_check", "balance_inbound_connections", "balance_outbound_connections",
+}  # fmt: skip
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +50,8 @@ class ProxyConfig:
     proxy_id: str = ""
     """The registration whose changes the proxy follows. It is empty if flags configure the proxy."""
     telemetry: Settings = field(default_factory=lambda: Settings(None))
+    ignored: frozenset[str] = frozenset()
+    """The settings of the registration that only Envoy applies."""
 
 
 def from_registration(service: Mapping[str, Any]) -> ProxyConfig:
@@ -64,7 +70,19 @@ def from_registration(service: Mapping[str, Any]) -> ProxyConfig:
     )
     upstreams = tuple(map(_upstream, proxy.get("Upstreams") or ()))
     name = proxy.get("DestinationServiceName", "")
-    return ProxyConfig(name, public, upstreams, service["ID"], settings.block("telemetry"))
+    return ProxyConfig(
+        name, public, upstreams, service["ID"], settings.block("telemetry"), _ignored(proxy)
+    )
+
+
+def _ignored(proxy: Mapping[str, Any]) -> frozenset[str]:
+    configs = [part.get("Config") or {} for part in (proxy, *(proxy.get("Upstreams") or ()))]
+    names = {key.lower() for config in configs for key in config if config[key]} & _ENVOY_ONLY
+    if proxy.get("Mode") == "transparent":
+        names.add("transparent mode")
+    if (proxy.get("AccessLogs") or {}).get("Enabled"):
+        names.add("AccessLogs")
+    return frozenset(names)
 
 
 def _upstream(fields: Mapping[str, Any]) -> UpstreamListener:

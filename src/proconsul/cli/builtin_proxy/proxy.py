@@ -13,6 +13,7 @@ from proconsul.cli.builtin_proxy.certificates import Certificates
 from proconsul.cli.builtin_proxy.config import ProxyConfig, UpstreamListener, from_registration
 from proconsul.cli.builtin_proxy.inbound import InboundListener
 from proconsul.cli.builtin_proxy.outbound import Outbound
+from proconsul.cli.client import ApiError
 from proconsul.cli.errors import CommandError
 from proconsul.net import tcp_server
 from proconsul.net.stream import PushStream
@@ -21,6 +22,8 @@ from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import Address, host_port
 
 log = logging.getLogger("proconsul.proxy")
+
+_IGNORED = "the built-in proxy ignores %s: use `connect envoy` instead"
 
 
 class Proxy:
@@ -37,6 +40,7 @@ class Proxy:
         self._outbound: dict[UpstreamListener, Outbound] = {}
         self._handlers: dict[Address, Callable[[PushStream], Awaitable[None]]] = {}
         self._servers: dict[Address, tcp_server.TcpServer] = {}
+        self._ignored = frozenset[str]()
 
     async def start(self, scope: TaskScope) -> None:
         """Listens as soon as certificates and intentions are known. Raises `CommandError`."""
@@ -56,6 +60,16 @@ class Proxy:
         if config.proxy_id:
             follow(f"/v1/agent/service/{config.proxy_id}", self._take_registration)
         log.info("Proxy loaded config and ready to serve")
+        _ = scope.spawn("mesh-entry", self._check_mesh_entry())
+
+    async def _check_mesh_entry(self) -> None:
+        try:
+            mesh, _ = await self._agent.call(lambda api: api.get_indexed("/v1/config/mesh/mesh"))
+        except ApiError as error:  # Consul 1.8 has no such entry
+            log.info("cannot read the entry mesh, which this proxy would not apply: %s", error)
+            return
+        if mesh and any((mesh.get("TLS") or {}).values()):
+            log.warning(_IGNORED, "TLS in the entry mesh")
 
     async def aclose(self) -> None:
         """Closes all listeners and their connections."""
@@ -70,6 +84,9 @@ class Proxy:
 
     async def _apply(self, config: ProxyConfig) -> None:
         """Raises `CommandError` for addresses that cannot be bound, after it has bound the others."""
+        for setting in sorted(config.ignored - self._ignored):
+            log.warning(_IGNORED, setting)
+        self._ignored = config.ignored
         self._outbound = {
             upstream: self._outbound.get(upstream) or self._new_outbound(upstream)
             for upstream in config.upstreams
