@@ -14,6 +14,7 @@ from typing import Any
 
 import grpc
 import pytest
+from acl_support import as_in_1_8
 from agent_support import (
     OURS,
     THEIRS,
@@ -206,7 +207,8 @@ def test_same_refusals(agents: Two, definition: dict[str, Any]) -> None:
     ours, theirs = (
         agent.request("PUT", "/v1/agent/check/register", definition) for agent in agents
     )
-    assert (ours[0], ours[2]) == (theirs[0], theirs[2])
+    refusal = as_in_1_8("/v1/agent/check/register", ours[0], ours[2].decode())
+    assert refusal == (theirs[0], theirs[2].decode())
 
 
 def test_scripts_need_permission(tmp_path: Path) -> None:

@@ -105,7 +105,7 @@ async def test_mistakes_in_methods_and_rules_are_refused_by_name(tmp_path: Path)
             (bind, {"auth_method": "n"}, "cannot find auth method"),
             (bind, {"selector": "serviceaccount.name == a"}, "Selector is invalid"),
             (bind, {"kind": "user"}, "unknown BindType"),
-            (bind, {"name": "${value.nam}"}, "variables are: value.name, value.team"),
+            (bind, {"name": "${value.other}"}, "variables are: value.name, value.team"),
             (bind, {"name": "${value.name"}, "invalid BindName"),
             (bind, {"bind_vars": t.ACLTemplateVariables("a")}, "BindVars can only"),
             (bind, {"kind": "templated-policy", "name": "builtin/node"}, "name is required"),
