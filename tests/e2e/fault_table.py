@@ -48,6 +48,11 @@ def wrong_wan_address(site: Site, host: Host) -> None:
     site.start_gateway(host, "-expose-servers", "-wan-address=192.0.2.99:8443")
 
 
+def wrong_wan_address_of_two(site: Site, host: Host) -> None:
+    site.world.add_gateway(host.datacenter.name)
+    wrong_wan_address(site, host)
+
+
 def hide_servers(site: Site, host: Host) -> None:
     site.start_gateway(host, f"-wan-address={host.wan}:8443")
 
@@ -159,6 +164,8 @@ class Fault(NamedTuple):
     """Where the operator starts."""
     finds: str = "nothing else"
     """The alternative that applies, if the remedy has several."""
+    warns: str = ""
+    """Words of the warning that the operator sees, if calls get around the fault."""
 
     def name(self) -> str:
         return f"{self.inject.__name__}-{self.host}"
@@ -208,7 +215,9 @@ OTHERS = (
     Fault(expire_certificate, "dc2-s1", ("certificate-expired", "our-certificate-expired"), (ANY, ANY)),
     Fault(foreign_certificate, "dc2-s1", (FOREIGN, f"our-{FOREIGN}"), (ANY, ANY)),
     Fault(nameless_certificate, "dc2-s1", (NAMELESS, "no-return-route"), (ANY, OK), "", "dc2"),
-    # These two change the world for good.
+    # These change the world for good.
+    Fault(wrong_wan_address_of_two, "dc2-g1", (OK, OK), (OK, OK),
+          finds="If the WAN address", warns="on dc2-g1 at 192.0.2.99:8443. "),
     Fault(lose_quorum, "dc2-s1", ("no-leader",) * 2, (ANY, ANY)),
     Fault(delete_replication_token, "dc2-s1", (ANY, "acl"), (OK, OK), asks="dc2"),
 )
@@ -279,11 +288,24 @@ def all_works(site: Site) -> None:
     settles(lambda: _check(site, (OK, OK), (OK, OK), dict.fromkeys(OTHER, True)))
 
 
+def _check_warning(site: Site, datacenter: str, words: str) -> None:
+    api = site.world.api(site.world.servers(datacenter)[0], 30.0)
+    rows = api.get("/v1/internal/federation-status")["Datacenters"]
+    found = "".join(warning["Reason"] for row in rows for warning in row["Warnings"])
+    assert words in found if words else not found, rows
+
+
 def prove(site: Site, fault: Fault) -> None:
     """Injects the fault, waits for its diagnosis, and repairs it by the printed remedy."""
     fault.inject(site, site.world.host(fault.host))
     failing = dict.fromkeys(fault.breaks.split(), False)
     settles(lambda: _check(site, fault.status, fault.why, failing))
-    command = "mesh why web api" if fault.status == (OK, OK) else "federation status"
+    if fault.warns:
+        settles(lambda: _check_warning(site, fault.asks, fault.warns))
+    command = (
+        "mesh why web api" if fault.status == (OK, OK) and not fault.warns else "federation status"
+    )
     Operator(site, fault.finds).follow(site.world.servers(fault.asks)[0], f"proconsul {command}")
     all_works(site)
+    if fault.warns:
+        settles(lambda: _check_warning(site, fault.asks, ""))

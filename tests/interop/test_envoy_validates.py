@@ -19,6 +19,7 @@ from proconsul.domain.config_entries.kinds import (
     IngressListener,
     IngressService,
 )
+from proconsul.domain.gateway_banner import Banner
 from proconsul.domain.gateways import GatewayService
 from proconsul.domain.intention_permissions import IntentionHTTPPermission, IntentionPermission
 from proconsul.envoy.assembly import Assembly
@@ -58,10 +59,14 @@ def test_a_mesh_gateways_resources_are_valid(tmp_path: Path) -> None:
         domain="consul",
         trust_domain="t.consul",
         binds=(Bind("lan", "127.0.0.1", 1), Bind("wan", "::1", 2)),
-        datacenters=(RemoteDatacenter("dc2", (address, name), (address,)),),
+        datacenters=(
+            RemoteDatacenter("dc2", (address, name), (address,)),
+            RemoteDatacenter("dc3", (), (address, name, ClusterEndpoint("no host", 0))),
+        ),
         servers=(LocalServer("s1", address),),
         services=(LocalService("web", (address,), subset="v1"), LocalService("empty", ())),
         wan_federation=True,
+        banner=Banner.READY,
     )
     assert validation_errors(mesh_gateway_resources(snapshot, Assembly()), tmp_path) == ""
 

@@ -7,6 +7,7 @@ addresses, and only diagnoses depend on it. Consul's gateways close the connecti
 
 from __future__ import annotations
 
+import hashlib
 from enum import StrEnum
 
 BANNER_NODE = "proconsul-gateway-banner"
@@ -20,3 +21,9 @@ class Banner(StrEnum):
     SERVERS_NOT_EXPOSED = "gateway servers-not-exposed\n"
     TOKEN_LACKS_READ = "gateway token-lacks-read\n"
     TOKEN_REFUSED = "gateway token-refused\n"
+
+
+def banner_node_at(host: str, port: int) -> str:
+    """Like `BANNER_NODE`, but other gateways route it only to the gateway with this WAN address."""
+    label = hashlib.blake2b(f"{host.lower()}:{port}".encode(), digest_size=8).hexdigest()
+    return f"{label}.{BANNER_NODE}"

@@ -22,6 +22,8 @@ AGENT_CA, SERVER, CLIENT, LISTENER = "agent-ca", "server", "client", "listener"
 MESH_ROOT, MESH_INTERMEDIATE = "mesh-root", "mesh-intermediate"
 LEAF, AUTO_ENCRYPT, TOKEN = "leaf", "auto-encrypt", "token"
 KINDS = AGENT_CA, SERVER, CLIENT, LISTENER, AUTO_ENCRYPT, MESH_ROOT, MESH_INTERMEDIATE, LEAF, TOKEN
+MANAGED_CA_NAME = "proconsul agent CA"
+"""The names of the managed CA's roots and intermediates begin with this."""
 UNSUPPORTED, INCOMPLETE = "unsupported", "incomplete"
 
 UnixSeconds = Annotated[int, msgspec.Meta(ge=-62_135_596_800, le=253_402_300_799)]

@@ -144,7 +144,7 @@ def with_endpoints(
 def local_cluster(
     name: str, endpoint: ClusterEndpoint, connect_timeout_s: float, protocol: str
 ) -> XdsResource:
-    """Returns the cluster for a port of a sidecar's own application."""
+    """Returns the cluster for one fixed address, such as a port of a sidecar's own application."""
     cluster = new_cluster(name, connect_timeout_s, protocol)
     cluster.ClearField("outlier_detection")
     endpoints, has_name = assignment(name, (Priority((endpoint,)),))

@@ -17,7 +17,7 @@ from envoy.extensions.filters.network.sni_cluster.v3 import sni_cluster_pb2
 from msgspec import Struct
 
 from proconsul.domain.config_entries.load_balancer import LoadBalancer
-from proconsul.domain.gateway_banner import BANNER_NODE, Banner
+from proconsul.domain.gateway_banner import BANNER_NODE, Banner, banner_node_at
 from proconsul.envoy import clusters, listeners
 from proconsul.envoy.assembly import Assembly, Part
 from proconsul.envoy.balancing import balance_cluster
@@ -92,6 +92,8 @@ class _Route:
     endpoints: tuple[ClusterEndpoint, ...]
     connect_timeout_s: float
     for_servers: bool = True
+    has_banners: bool = False
+    """True if the endpoints are gateways that can be asked for their banners one by one."""
 
 
 def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) -> ResourceSet:
@@ -138,7 +140,13 @@ def _routes(snapshot: MeshGatewaySnapshot) -> Iterable[_Route]:
         if snapshot.wan_federation:
             servers = server_sni(datacenter.name, snapshot.domain)
             names, timeout_s = (f"*.{servers}", servers), clusters.REMOTE_CONNECT_TIMEOUT_S
-            yield _Route(servers, names, datacenter.server_gateways, timeout_s)
+            yield _Route(
+                servers,
+                names,
+                datacenter.server_gateways,
+                timeout_s,
+                has_banners=snapshot.banner is not None,
+            )
     if snapshot.wan_federation:
         every = server_sni(own, snapshot.domain)
         endpoints = tuple(server.endpoint for server in snapshot.servers)
@@ -153,7 +161,14 @@ def _cluster(route: _Route, is_dns_logical: bool) -> Part:
         route.cluster, route.connect_timeout_s, for_servers=route.for_servers
     )
     priorities = (Priority(route.endpoints),)
-    return clusters.with_endpoints(cluster, priorities, is_dns_logical=is_dns_logical)
+    yield from clusters.with_endpoints(cluster, priorities, is_dns_logical=is_dns_logical)
+    addresses = sorted({(endpoint.host.lower(), endpoint.port) for endpoint in route.endpoints})
+    if route.has_banners and len(addresses) > 1:  # load balancing would hide one that fails
+        for address in addresses:
+            name = f"{banner_node_at(*address)}.{route.cluster}"
+            yield clusters.local_cluster(
+                name, ClusterEndpoint(*address), route.connect_timeout_s, "tcp"
+            )
 
 
 def _service_cluster(name: str, service: LocalService, connect_timeout_s: float) -> Part:
@@ -186,11 +201,16 @@ def _listeners(
             f"mesh_gateway.{route.cluster}", route.cluster, attempts, for_servers=route.for_servers
         )
         chains.append(_chain(route.cluster, route.server_names, proxy))
+    if remote := [f"*.{BANNER_NODE}.{route.cluster}" for route in routes if route.has_banners]:
+        proxy = listeners.tcp_filter("mesh_gateway.banners", "unknown", attempts=2)
+        chains.append(_chain("remote-banners", remote, by_name, proxy))
     if banner is not None:
         name, text = banner
         response = direct_response_pb2.Config(response={"inline_string": text})
         chains.append(
-            _chain("banner", [name], listeners.network_filter("direct_response", response))
+            _chain(
+                "banner", [name, f"*.{name}"], listeners.network_filter("direct_response", response)
+            )
         )
     return listeners.gateway_listeners(binds, "mesh_gateway", chains)
 

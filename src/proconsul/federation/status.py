@@ -16,6 +16,7 @@ The report is the JSON of `GET /v1/internal/federation-status` and of `federatio
     Datacenters[]    Datacenter, Primary, Local, <outcome>, Leader, AliveServers, FailedServers,
                      FederationState (null or Gateways, UsableGateways, ModifyIndex, PrimaryModifyIndex)
       Problems[]         that stop calls although it is reachable: a failure, and Inbound
+      Warnings[]         failures that calls get around: some of its gateways cannot be reached
       Servers[]          Node, Address, Status, <outcome>
       Gateways[]         that lead there: Address, Source (configured, replicated or catalog),
                          LastDial (ok, failed or none), <outcome>, and Used, which is false if no gateway

@@ -308,6 +308,8 @@ def _of_rpc(error: BaseException, hop: DialStage, reason: str, gateway: str) -> 
             "the datacenter has no leader: look at its servers",
         )
     if isinstance(error, DeadlineError | TimeoutError):
-        return Failure(hop, Cause.RPC, reason or "no answer in time", "check the server's load")
+        return Failure(
+            hop, Cause.RPC, reason or "no answer in time", "check the server's load", timed_out=True
+        )
     remedy = "" if isinstance(error, RemoteError) else "look at the server's log"
     return Failure(hop, Cause.RPC, reason, remedy, gateway)

@@ -24,7 +24,12 @@ from proconsul.federation.status_causes import (
     is_denial,
     is_silent,
 )
-from proconsul.federation.status_diagnosis import Diagnosis, own_gateway, registered_fault
+from proconsul.federation.status_diagnosis import (
+    Diagnosis,
+    delayed_by,
+    own_gateway,
+    registered_fault,
+)
 from proconsul.federation.status_probe import GATEWAYS_MAX, FederationProber, ProbeOutcome
 from proconsul.federation.status_rows import state_json, unusable_json
 from proconsul.gossip.targets import is_encryption_mismatch
@@ -104,9 +109,15 @@ class DatacenterStatus:
 
     async def report(self, home: DatacenterStatus) -> dict[str, Any]:
         """Returns the row, after the probes that depend on the first results."""
-        calls: list[Coroutine[Any, Any, Any]] = [self._ask_directly(), self._return_route(home)]
-        direct, inbound = await run_concurrently("federation-status", calls)
+        calls: list[Coroutine[Any, Any, Any]] = [
+            self._ask_directly(),
+            self._return_route(home),
+            self._unreached(home),
+        ]
+        direct, inbound, unreached = await run_concurrently("federation-status", calls)
         self._diagnose(home, direct)
+        if unreached and all(member.status == "alive" for member in self._members):
+            self._explain_timeouts(unreached)
         failure = self._verdict(home) or self._refusal
         problems = {p.cause: p for p in (*self._problems(home), inbound) if p and not failure}
         row: dict[str, Any] = {
@@ -115,6 +126,7 @@ class DatacenterStatus:
             "Local": self._is_own,
             **ProbeOutcome(failure, self._whole_route.round_trip_s).as_json(),
             "Problems": [{**p.as_json(), "Inbound": p is inbound} for p in problems.values()],
+            "Warnings": [unreached.as_json()] if unreached else [],
             "Leader": self._leader,
             "AliveServers": sum(m.status == "alive" for m in self._members),
             "FailedServers": sum(m.status != "alive" for m in self._members),
@@ -149,6 +161,26 @@ class DatacenterStatus:
         remote = (remote or locator.last_registered(self._name))[:GATEWAYS_MAX]
         calls = [self._prober.ping_through(g, self._name, is_brief=True) for g in remote]
         return list(zip(remote, await run_concurrently("federation-status", calls), strict=True))
+
+    async def _unreached(self, home: DatacenterStatus) -> Failure | None:
+        """Asks each of the datacenter's gateways for its banner, if it has several."""
+        rows = usable(self._group.rows)
+        remote = addresses(rows, wan=True)
+        ours = next((g for g, o in home._through.items() if o.is_ok and o.banner), None)
+        has_banners = all(member.is_proconsul for member in self._members)
+        if not (ours and len(remote) > 1 and has_banners and self._uses_gateways):
+            return None
+        silent = await self._prober.unreached(ours, self._name, remote)
+        group = replace(self._group, rows=[r for r in rows if r.best_address(wan=True) in silent])
+        return group.unreached(self._server.datacenter, str(ours)) if silent else None
+
+    def _explain_timeouts(self, unreached: Failure) -> None:
+        def explained(outcome: ProbeOutcome) -> ProbeOutcome:
+            return replace(outcome, failure=delayed_by(unreached, outcome.failure))
+
+        self._whole_route = explained(self._whole_route)
+        self._servers = [explained(outcome) for outcome in self._servers]
+        self._through = {gateway: explained(o) for gateway, o in self._through.items()}
 
     async def _return_route(self, home: DatacenterStatus) -> Failure | None:
         """Has the datacenter dial us, since only it can test our WAN address and our firewall."""

@@ -31,6 +31,7 @@ _OUR_CERTIFICATE = {
     Cause.OUR_AUTHORITY_UNKNOWN,
     Cause.OUR_CERTIFICATE_REFUSED,
 }
+_LOCAL_GATEWAY = {Cause.GATEWAY_SILENT, Cause.GATEWAY_ROUTES_NOTHING}
 _SUSPICIONS = {
     Suspect.WAN_ADDRESS: "the WAN address is wrong",
     Suspect.FIREWALL: "a firewall is closed",
@@ -84,6 +85,14 @@ def registered_fault(group: GatewayGroup) -> Failure | None:
     if group.rows and not exposed(group.rows):
         return group.announced(Banner.SERVERS_NOT_EXPOSED)
     return None
+
+
+def delayed_by(unreached: Failure | None, failure: Failure | None) -> Failure | None:
+    """Attributes a timeout beyond our gateway to an `unreached` gateway, which Envoy may have tried first."""
+    if not (unreached and failure and failure.timed_out) or failure.cause in _LOCAL_GATEWAY:
+        return failure
+    reason = f"a probe timed out, probably because {unreached.reason}"
+    return replace(unreached, reason=reason)
 
 
 @dataclass(frozen=True, slots=True)

@@ -137,6 +137,19 @@ class GatewayGroup(Struct, frozen=True):
             + self.restart(new_token=True),
         )
 
+    def unreached(self, caller: str, gateway: str) -> Failure:
+        """These gateways do not answer our `gateway`, while others of their datacenter do."""
+        suspects = (Suspect.WAN_ADDRESS, Suspect.FIREWALL, Suspect.GATEWAY_DOWN)
+        return Failure(
+            DialStage.SNI,
+            Cause.REMOTE_GATEWAY_UNREACHABLE,
+            f"the local gateway {gateway} gets no answer from {self.name} at {self.wan_addresses}. "
+            "Another gateway there answers and takes the calls, but new connections may be late",
+            self.remedies(suspects, caller),
+            gateway,
+            suspects=suspects,
+        )
+
     def no_return_route(self, caller: str) -> Failure:
         """These are our own gateways. They work from inside, but `caller` does not get through."""
         suspects = (Suspect.WAN_ADDRESS, Suspect.FIREWALL)

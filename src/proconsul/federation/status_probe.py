@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 import time
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from proconsul.domain.base import decode, encode
 from proconsul.domain.federation import DialBackRequest, ServerClock
-from proconsul.domain.gateway_banner import BANNER_NODE, Banner
+from proconsul.domain.gateway_banner import BANNER_NODE, Banner, banner_node_at
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.server_names import server_name
 from proconsul.federation.dialer import TlsConnect
@@ -120,6 +120,16 @@ class FederationProber:
         timeout_s = min(self._timeout_s(datacenter), PROBE_S / 2 if is_brief else PROBE_S)
         return await self._ping(partial(self._dial, gateway, datacenter, node), timeout_s)
 
+    async def unreached(
+        self, gateway: Gateway, datacenter: str, remote: Sequence[tuple[str, int]]
+    ) -> list[tuple[str, int]]:
+        """Returns the WAN addresses from which our gateway gets no banner, although others send one."""
+        calls = [self._banner(gateway, datacenter, banner_node_at(*address)) for address in remote]
+        banners = await run_concurrently("federation-status", calls)
+        if not any(banners) or asyncio.get_running_loop().time() >= self._deadline:
+            return []
+        return [address for address, banner in zip(remote, banners, strict=True) if not banner]
+
     async def dial_back(
         self, gateway: Gateway, datacenter: str, node: str, our_datacenter: str, our_node: str
     ) -> Cause | None:
@@ -144,7 +154,9 @@ class FederationProber:
         name = server_name(datacenter, self._domain, node)
         return await self._connect(gateway.address, name, Purpose.RPC_SINGLE.alpn, until)
 
-    async def _banner(self, gateway: Gateway, datacenter: str) -> Banner | None:
+    async def _banner(
+        self, gateway: Gateway, datacenter: str, node: str = BANNER_NODE
+    ) -> Banner | None:
         async with self._slots:
             until = self._until(
                 min(PROBE_S, 2 * self._timeout_s(datacenter))
@@ -154,7 +166,7 @@ class FederationProber:
                     stream = await tcp.connect(gateway.address, until)
                     try:
                         await stream.write(
-                            _client_hello(server_name(datacenter, self._domain, BANNER_NODE))
+                            _client_hello(server_name(datacenter, self._domain, node))
                         )
                         return Banner(bytes(await stream.read()).decode())
                     finally:

@@ -83,7 +83,7 @@ def translate(error: ssl.SSLError) -> TlsError:
         if error.verify_code in _X509_EXPIRED:
             return TlsExpiredError(text)
         if error.verify_code in _X509_UNKNOWN_CA:
-            return TlsUnknownAuthorityError(f"{text} (signed by an unknown CA; check `ca_file`)")
+            return TlsUnknownAuthorityError(f"{text} (signed by an unknown CA)")
         if error.verify_code == _X509_SIGNATURE:
             text += (
                 " (signed by another CA than the trusted one of that name. If a CA is being replaced,"

@@ -17,6 +17,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from msgspec.structs import replace
 
 from proconsul.domain.agent_ca import AgentName, Root, Signer
+from proconsul.domain.held_certificates import MANAGED_CA_NAME
 from proconsul.domain.server_names import server_name
 from proconsul.pki.ca import key_usage, new_builder
 from proconsul.pki.certificates import (
@@ -69,7 +70,7 @@ def create_root(generation: int, now: datetime, previous: Signer | None = None) 
     public = load_key(key).public_key()
     own_id = key_id(public).hex()
     number = x509.NameAttribute(NameOID.GENERATION_QUALIFIER, str(generation))
-    subject = x509.Name([*common_name(f"proconsul agent CA {own_id[:16]}"), number])
+    subject = x509.Name([*common_name(f"{MANAGED_CA_NAME} {own_id[:16]}"), number])
     builder = _builder(subject, subject, public, now, now + ROOT_LIFETIME, is_ca=True)
     certificate = _sign(builder, key)
     signer = Signer(Root(own_id, generation, certificate), own_id, certificate, "", key)
@@ -88,7 +89,7 @@ def oldest_generation(bundle: str) -> int:
 def sign_intermediate(signer: Signer, datacenter: str, request: str, now: datetime) -> str:
     """Returns the chain of a datacenter's new signer. Raises `SigningRequestError`."""
     public = _requested_key(request)
-    subject = common_name(f"proconsul agent CA {key_id(public).hex()[:16]} {datacenter}"[:64])
+    subject = common_name(f"{MANAGED_CA_NAME} {key_id(public).hex()[:16]} {datacenter}"[:64])
     return _sign_ca(signer, subject, public, now)
 
 

@@ -97,3 +97,15 @@ def test_a_rotation_is_not_done_while_a_leaf_has_the_old_signer() -> None:
         ("old", "retired", ""),
     ]
     assert [(row.leaves, row.renewed, row.done) for row in found.rotation] == [(3, 2, False)]
+
+
+def test_only_certificates_from_files_are_replaced_by_hand() -> None:
+    def remedy(kind: str, issuer: str) -> str:
+        row = held.HeldCertificate("id", kind, "name", 0, 1000, issuer=issuer)
+        found = DatacenterCertificates([held.AgentCertificates("s1", [row])])
+        return report({"dc1": found}, "dc1", [], datetime.now(UTC)).certificates[0].remedy
+
+    assert "cert_file" in remedy(held.SERVER, "Consul Agent CA 1")
+    assert "ca_file" in remedy(held.AGENT_CA, "Consul Agent CA 1")
+    assert "should have renewed" in remedy(held.SERVER, "proconsul agent CA 0f dc1")
+    assert "tls ca rotate" in remedy(held.AGENT_CA, "proconsul agent CA 0f")

@@ -26,6 +26,7 @@ from proconsul.cli.federation.status import render
 from proconsul.domain.catalog import CheckServiceNode
 from proconsul.domain.errors import NoPathToDatacenterError, PermissionDeniedError
 from proconsul.domain.federation import FederationState
+from proconsul.domain.gateway_banner import Banner, banner_node_at
 from proconsul.federation import status_probe
 from proconsul.federation.dialer import FederationDialer
 from proconsul.federation.gateway_connect import GatewayConnect, GatewayTraffic
@@ -255,6 +256,35 @@ def test_remedies_name_the_units_and_commands_of_setup_if_the_ca_is_managed(
             remedy = (await w.row())["Remedy"]
             assert "`systemctl restart proconsul-gateway`" in remedy
             assert "connect envoy" not in remedy
+
+    run(main)
+
+
+def test_one_unreached_gateway_of_two_is_a_warning_and_explains_timeouts(
+    authority: TestAuthority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    wrong = ("192.0.2.99", 8443)
+
+    async def banner(_self: Any, _gateway: Any, _datacenter: str, node: str = "") -> Banner | None:
+        return None if node == banner_node_at(*wrong) else Banner.READY
+
+    monkeypatch.setattr(status_probe.FederationProber, "_banner", banner)
+
+    async def main() -> None:
+        async with world(authority) as w:
+            rows = [
+                gateway_node(("10.9.9.9", 1), at, datacenter="dc2") for at in (w.remote_at, wrong)
+            ]
+            w.looker.known_states = [state("dc2", *rows)]
+            assert not (await w.row())["Warnings"], "Consul's gateways have no banner"
+            w.looker.members[1] = WanServer(
+                "s1", "dc2", ("10.0.0.1", 8300), "alive", is_proconsul=True
+            )
+            row = await w.row()
+            assert row["Reachable"]
+            assert " at 192.0.2.99:8443. " in row["Warnings"][0]["Reason"]
+            w.looker.fails_with = TimeoutError()
+            assert "wrong-wan-address" in (await w.row())["Suspects"]
 
     run(main)
 

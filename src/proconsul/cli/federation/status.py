@@ -113,7 +113,7 @@ def _gateways(gateways: list[dict[str, Any]]) -> str:
 
 
 def _details(row: dict[str, Any]) -> Iterator[str]:
-    failures = [row, *row.get("Problems", ())]
+    failures = [row, *row.get("Problems", ()), *row.get("Warnings", ())]
     lines = [line for failure in failures for line in _failure(failure, "  ")]
     table = [
         [

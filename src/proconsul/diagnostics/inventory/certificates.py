@@ -24,6 +24,7 @@ from proconsul.wire.gotime import ZERO_TIME_NS, decode_time
 HOLDERS_SHOWN_MAX = 16
 _RENEWS_ITSELF = "The agent should have renewed it. Its log says what fails."
 _REPLACE_FILES = "Replace cert_file and key_file, then run `proconsul reload`."
+_ROTATE_MANAGED = "Rotate it with `proconsul tls ca rotate`."
 _REMEDIES = {
     held.AGENT_CA: "Add a new CA to ca_file on all agents, then replace their certificates.",
     held.AUTO_ENCRYPT: _RENEWS_ITSELF,
@@ -166,6 +167,12 @@ def _rotation(
     return Rotation(name, root, follows, len(leaves), len(renewed), done)
 
 
+def _remedy(found: held.HeldCertificate) -> str:
+    if found.issuer.startswith(held.MANAGED_CA_NAME):
+        return _ROTATE_MANAGED if found.kind == held.AGENT_CA else _RENEWS_ITSELF
+    return _REMEDIES.get(found.kind, _REPLACE_FILES)
+
+
 class _Table:
     """Collects the rows of a report."""
 
@@ -208,7 +215,7 @@ class _Table:
             row.status = "ok"
             if watch.Certificate("", found.name, begins, ends).ends_soon(self._now):
                 row.status = "expired" if ends <= self._now else "ends-soon"
-                row.remedy = _REMEDIES.get(found.kind, _REPLACE_FILES)
+                row.remedy = _remedy(found)
         return row
 
     def rows(self) -> list[Expiring]:
