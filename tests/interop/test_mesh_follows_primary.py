@@ -11,6 +11,8 @@ from typing import Any
 import pytest
 from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, ready, until
 
+from proconsul.testing.trees import alike_in_1_8
+
 pytestmark = needs_consul
 
 CONFIG, IXN = "/v1/config", "/v1/connect/intentions"
@@ -75,11 +77,11 @@ def test_entries_follow_the_primary(pair: tuple[AgentProcess, AgentProcess]) -> 
         assert primary.put(CONFIG, entry) is True
     for entry in ENTRIES[4:]:  # a secondary sends writes to the primary
         assert secondary.put(CONFIG, entry) is True
-    until(lambda: all_entries(secondary) == all_entries(primary))
+    until(lambda: alike_in_1_8(all_entries(secondary), all_entries(primary)))
     assert sum(map(len, all_entries(secondary).values())) >= len(ENTRIES)
     assert primary.put(CONFIG, ENTRIES[1] | {"Meta": {"a": "c"}}) is True
     assert secondary.request("DELETE", f"{CONFIG}/terminating-gateway/out")[0] == 200
-    until(lambda: all_entries(secondary) == all_entries(primary))
+    until(lambda: alike_in_1_8(all_entries(secondary), all_entries(primary)))
     assert secondary.get(f"{CONFIG}/service-defaults/web")["Meta"] == {"a": "c"}
     assert secondary.get(f"{CONFIG}/service-defaults/web?dc=dc1")["Meta"] == {"a": "c"}
     assert contents(secondary, f"{CONFIG}/terminating-gateway") == []
@@ -118,7 +120,7 @@ def test_nobody_complains_once_they_know_each_other(
     pair: tuple[AgentProcess, AgentProcess],
 ) -> None:
     primary, secondary = pair
-    until(lambda: all_entries(secondary) == all_entries(primary))
+    until(lambda: alike_in_1_8(all_entries(secondary), all_entries(primary)))
     before = [complaints(agent) for agent in pair]
     assert primary.put(CONFIG, {"Kind": "service-defaults", "Name": "last"}) is True
     until(lambda: "last" in str(all_entries(secondary)))

@@ -51,6 +51,10 @@ def shown(agent: AgentProcess, command: tuple[str, ...], *args: str) -> tuple[in
     def plain(text: str) -> str:
         text = text.replace(agent.address, "ADDRESS")
         text = re.sub(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f-]{22}", "ID", text)
+        # Later versions changed this message.
+        text = re.sub(
+            r'Unknown service ID (".*")\. Ensure[^)]*', r"No service registered with ID \1", text
+        )
         for pattern, replacement in WITHOUT_USAGE:
             text = pattern.sub(replacement, text)
         return text
