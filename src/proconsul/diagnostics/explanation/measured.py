@@ -29,7 +29,7 @@ from proconsul.domain.federation import ServerReportRequest
 from proconsul.domain.mesh_rules import first_gateways
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.envoy.names import service_sni
-from proconsul.federation.reports import ProbeReport
+from proconsul.federation.reports import decode_probe_report
 from proconsul.federation.status_causes import is_denial
 from proconsul.federation.status_faults import clock_skew, look_there, restart_agent
 from proconsul.rpc import methods
@@ -104,11 +104,7 @@ def _probe_report(facts: Facts, datacenter: str) -> Fact:
         methods.INTERNAL_FEDERATION_SURVEY, ServerReportRequest(datacenter=datacenter)
     )
     try:
-        return (
-            found
-            if found.error
-            else Fact(msgspec.json.decode(found.response.document, type=ProbeReport))
-        )
+        return found if found.error else Fact(decode_probe_report(found.response.document))
     except msgspec.DecodeError as error:
         return Fact(error=str(error))
 
