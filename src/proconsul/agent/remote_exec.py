@@ -23,6 +23,7 @@ from msgspec import json as fast_json
 from proconsul.agent.events import FiredEvent
 from proconsul.agent.tokens import AgentTokens
 from proconsul.cluster.identity import Identity
+from proconsul.domain.base import prepared
 from proconsul.domain.kv import (
     KV_LOCK,
     DirEntry,
@@ -65,7 +66,7 @@ T = TypeVar("T")
 def decode_json(data: bytes, type_: type[T]) -> T:
     """Decodes a part of a job. Anybody may have written it, so it may raise `WireError`."""
     try:
-        return fast_json.decode(data, type=type_)
+        return fast_json.decode(data, type=prepared(type_))
     except (MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise WireError(f"malformed {type_.__name__}: {str(error)[:120]}") from error
 

@@ -20,6 +20,7 @@ from typing import TypeVar
 import msgspec
 
 from proconsul.domain.agent_ca import AgentName, Issued, Signer, Trust
+from proconsul.domain.base import prepared
 from proconsul.pki import agent_ca
 from proconsul.pki.certificates import CertificateError, load_certificate, load_key
 from proconsul.util import defaults
@@ -73,7 +74,7 @@ def write_trust(data_dir: Path, trust: Trust) -> None:
 
 def _read(path: Path, kind: type[T]) -> T | None:
     try:
-        return msgspec.json.decode(path.read_bytes(), type=kind)
+        return msgspec.json.decode(path.read_bytes(), type=prepared(kind))
     except FileNotFoundError:
         return None
     except (OSError, msgspec.DecodeError) as error:

@@ -13,6 +13,7 @@ field that is not optional here, because Go reads nil as the zero value of any t
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime
@@ -151,11 +152,30 @@ def is_nil(raw: Raw) -> bool:
     return len(view) == 0 or view[0] == 0xC0
 
 
+_PREPARING = threading.RLock()
+
+
+@cache
+def _prepare(type_: Any) -> None:
+    with _PREPARING:
+        msgspec.msgpack.Decoder(type_)
+
+
+def prepared(type_: T) -> T:
+    """Returns the type, ready for msgspec to decode. Use it for every type that contains a struct.
+
+    msgspec 0.22 publishes its description of a struct before that is complete. The process crashes if
+    another thread decodes with it meanwhile.
+    """
+    _prepare(type_)
+    return type_
+
+
 @cache
 def _decoder(type_: Any) -> Callable[[Any], Any]:
     if isinstance(type_, type) and issubclass(type_, SelfMarshalled):
         return type_.from_wire
-    return msgspec.msgpack.Decoder(type_).decode
+    return msgspec.msgpack.Decoder(prepared(type_)).decode
 
 
 def encode(value: object) -> bytes:
@@ -202,7 +222,7 @@ def decode(data: bytes | memoryview | Raw, type_: type[T]) -> T:
 
 def _decode_escaped(data: bytes | memoryview, type_: type[T]) -> T:
     try:
-        return msgspec.convert(unpack_text(data), type_)
+        return msgspec.convert(unpack_text(data), prepared(type_))
     except (msgspec.MsgspecError, WireError, ValueError, RecursionError):
         pass  # `convert` takes a tenth of the time, but cannot fill byte fields
     try:
@@ -223,7 +243,7 @@ def _shape(tree: object, type_: Any) -> object:
     if tree is None:
         return zero_value(type_)
     if origin is Annotated:
-        return msgspec.convert(tree, type_)
+        return msgspec.convert(tree, prepared(type_))
     if origin is list and isinstance(tree, list):
         return [_shape(item, arguments[0]) for item in tree]
     if (origin is dict or type_ is Any) and isinstance(tree, dict):

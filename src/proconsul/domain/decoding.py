@@ -19,6 +19,7 @@ from proconsul.domain.base import (
     SelfMarshalled,
     decode,
     non_optional,
+    prepared,
     view_of,
     zero_value,
 )
@@ -101,7 +102,9 @@ def token_in(request: bytes) -> str:
     try:
         is_short = len(data) <= _SKIPPED_BYTES_MAX
         token = (
-            msgspec.msgpack.decode(data, type=_WithToken).token if is_short else _find_token(data)
+            msgspec.msgpack.decode(data, type=prepared(_WithToken)).token
+            if is_short
+            else _find_token(data)
         )
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise WireError(f"malformed request: {error}") from error

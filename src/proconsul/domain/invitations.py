@@ -14,7 +14,7 @@ from typing import Self
 import msgspec
 from typing_extensions import override
 
-from proconsul.domain.base import GoStruct
+from proconsul.domain.base import GoStruct, prepared
 from proconsul.domain.enrolment import ROLES, Applicant, Machine
 from proconsul.domain.errors import DomainError
 from proconsul.domain.options import WriteRequest
@@ -56,7 +56,7 @@ class InvitationLine(msgspec.Struct, frozen=True, array_like=True):
         text = "".join(text.split())
         try:
             checked = base64.urlsafe_b64decode(text.removeprefix(LINE_PREFIX) + "==")
-            line = msgspec.msgpack.decode(checked[:-4], type=cls)
+            line = msgspec.msgpack.decode(checked[:-4], type=prepared(cls))
         except (ValueError, msgspec.DecodeError, RecursionError):
             line = None
         if line is None or line.encode() != text:

@@ -33,7 +33,7 @@ from typing import (
 import msgpack
 import msgspec
 
-from proconsul.domain.base import GoStruct, encode, non_optional, wire_fields
+from proconsul.domain.base import GoStruct, encode, non_optional, prepared, wire_fields
 from proconsul.domain.decoding import decode_large
 from proconsul.domain.fields import declared_fields
 from proconsul.wire.msgpack import pack, unpack_large, unpack_text
@@ -122,7 +122,7 @@ def _merged(known: Any, unknown: Any) -> Any:
 
 @cache
 def _strict_decoder(type_: Any) -> msgspec.msgpack.Decoder[Any]:
-    return msgspec.msgpack.Decoder(_strict(type_))
+    return msgspec.msgpack.Decoder(prepared(_strict(type_)))
 
 
 def _strict(type_: Any) -> Any:

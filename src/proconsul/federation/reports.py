@@ -6,7 +6,6 @@ needs a default. The responses of the HTTP API are made from these types in `dia
 
 from __future__ import annotations
 
-import msgspec
 from msgspec import Struct, field
 
 from proconsul.domain.operator import RaftServer
@@ -144,7 +143,3 @@ class ServerDetails(ReportRecord, frozen=True):
     raft: RaftProgress
     disk: Disk | None = None
     metrics: tuple[MetricSeries, ...] = ()
-
-
-# Built on import: msgspec crashes if one thread decodes a struct while another builds its first decoder.
-decode_probe_report = msgspec.json.Decoder(ProbeReport).decode

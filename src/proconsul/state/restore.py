@@ -14,7 +14,7 @@ import msgpack
 import msgspec
 
 from proconsul.domain.acl.legacy import ACL, ACLBootstrap, token_of
-from proconsul.domain.base import encode
+from proconsul.domain.base import encode, prepared
 from proconsul.domain.catalog import RegisterRequest
 from proconsul.domain.config_entries.messages import open_request
 from proconsul.domain.connect import CAConfiguration, CAConsulProviderState, CARoot
@@ -148,7 +148,7 @@ def split_records(chunks: Iterable[bytes]) -> Iterator[list[bytes]]:
 
 _TYPE_MAX = 0x7F
 """Beyond, a type byte is not a msgpack number of one byte; Consul's types end at 30."""
-_decode_entry = msgspec.msgpack.Decoder(DirEntry).decode
+_decode_entry = msgspec.msgpack.Decoder(prepared(DirEntry)).decode
 
 
 def _keys(tx: Transaction, records: list[bytes]) -> None:

@@ -28,6 +28,7 @@ from proconsul.agent.services.stored import (
     check_file,
     service_file,
 )
+from proconsul.domain.base import prepared
 from proconsul.domain.catalog import HealthCheck, NodeService
 from proconsul.domain.definitions import CheckType
 from proconsul.runtime.workers import WorkerPool
@@ -235,7 +236,7 @@ def _names_in(directory: Path | None) -> set[str]:
 
 def _read(path: Path, type_: type[T]) -> T:
     with path.open("rb") as file:
-        return msgspec.json.decode(file.read(FILE_BYTES_MAX), type=type_)
+        return msgspec.json.decode(file.read(FILE_BYTES_MAX), type=prepared(type_))
 
 
 def _read_all(directory: Path | None, type_: type[T], what: str) -> Iterator[T]:

@@ -23,13 +23,14 @@ from proconsul.diagnostics.explanation.instances import (
 from proconsul.diagnostics.explanation.intentions import intention_hop
 from proconsul.diagnostics.explanation.report import Hop, Verdict, shortened, worst
 from proconsul.diagnostics.probes.findings import Problem
+from proconsul.domain.base import prepared
 from proconsul.domain.catalog import CONNECT_PROXY
 from proconsul.domain.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.federation import ServerReportRequest
 from proconsul.domain.mesh_rules import first_gateways
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.envoy.names import service_sni
-from proconsul.federation.reports import decode_probe_report
+from proconsul.federation.reports import ProbeReport
 from proconsul.federation.status_causes import is_denial
 from proconsul.federation.status_faults import clock_skew, look_there, restart_agent
 from proconsul.rpc import methods
@@ -104,7 +105,11 @@ def _probe_report(facts: Facts, datacenter: str) -> Fact:
         methods.INTERNAL_FEDERATION_SURVEY, ServerReportRequest(datacenter=datacenter)
     )
     try:
-        return found if found.error else Fact(decode_probe_report(found.response.document))
+        return (
+            found
+            if found.error
+            else Fact(msgspec.json.decode(found.response.document, type=prepared(ProbeReport)))
+        )
     except msgspec.DecodeError as error:
         return Fact(error=str(error))
 

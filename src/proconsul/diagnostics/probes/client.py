@@ -10,6 +10,7 @@ import msgspec
 
 from proconsul.diagnostics.probes import findings
 from proconsul.diagnostics.probes.findings import Problem
+from proconsul.domain.base import prepared
 from proconsul.domain.errors import NO_PATH_TO_DATACENTER
 from proconsul.domain.federation import (
     CANNOT_REPORT,
@@ -110,7 +111,7 @@ class ProbeClient:
         reply = await self._call(method, request, asked, timeout_s)
         try:
             return (
-                ProbeResult(msgspec.json.decode(reply.value.document, type=kind))
+                ProbeResult(msgspec.json.decode(reply.value.document, type=prepared(kind)))
                 if reply.value
                 else ProbeResult(problem=reply.problem)
             )

@@ -10,6 +10,7 @@ from pathlib import Path
 import msgspec
 from msgspec import Struct, field
 
+from proconsul.domain.base import prepared
 from proconsul.domain.vault_config import Mount, VaultAccess
 from proconsul.net.http.json_client import RemoteApiError, call_json
 from proconsul.server.ca.provider import CaError
@@ -148,7 +149,9 @@ class VaultClient:
 
 def _reason(body: bytes) -> str:
     try:
-        return " ".join("; ".join(msgspec.json.decode(body, type=_Response).errors).split())
+        return " ".join(
+            "; ".join(msgspec.json.decode(body, type=prepared(_Response)).errors).split()
+        )
     except (ValueError, RecursionError, msgspec.DecodeError):
         return ""
 

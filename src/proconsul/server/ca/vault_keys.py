@@ -14,6 +14,7 @@ import msgspec
 from msgspec import Struct
 
 from proconsul.domain import connect as ca
+from proconsul.domain.base import prepared
 from proconsul.domain.vault_config import VAULT, Mount, VaultAccess, approle_params, parse_vault
 from proconsul.runtime.workers import compute
 from proconsul.server.ca.vault_client import VaultClient, VaultError
@@ -52,7 +53,7 @@ class VaultKey(Struct, frozen=True):
 
     @staticmethod
     def decode(reference: str) -> VaultKey:
-        return msgspec.json.decode(reference, type=VaultKey)
+        return msgspec.json.decode(reference, type=prepared(VaultKey))
 
 
 class VaultKeys:

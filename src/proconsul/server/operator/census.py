@@ -10,6 +10,7 @@ import msgspec
 from proconsul.cluster.router import Router
 from proconsul.domain import held_certificates as held
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.base import prepared
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.gossip.core.serf import MemberStatus, QueryParams
@@ -84,7 +85,7 @@ def _add_pages(responses: dict[str, bytes], pages: dict[str, list[held.Page]]) -
     most = 0
     for node, data in responses.items():
         with suppress(msgspec.DecodeError, ValueError, RecursionError):  # it counts as no answer
-            page = msgspec.msgpack.decode(data, type=held.Page)
+            page = msgspec.msgpack.decode(data, type=prepared(held.Page))
             pages.setdefault(node, []).append(page)
             most = max(most, page.pages)
     return most

@@ -16,7 +16,7 @@ from msgspec import Struct
 from proconsul.domain import connect as ca
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl.types import ID_SECRET, ACLToken
-from proconsul.domain.base import bytes_of
+from proconsul.domain.base import bytes_of, prepared
 from proconsul.domain.errors import ACL_DISABLED, CONNECT_DISABLED
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
@@ -82,7 +82,7 @@ class Fingerprint(Struct, frozen=True):
 def stored_fingerprint(store: Store) -> Fingerprint:
     """Returns the cluster that this datacenter follows. Until one is stored, its own data identify it."""
     if row := store.connect.provider_state(ROW_ID):
-        return msgspec.json.decode(row.root_cert, type=Fingerprint)
+        return msgspec.json.decode(row.root_cert, type=prepared(Fingerprint))
     if active := store.connect.active_root().value:
         return Fingerprint(active.external_trust_domain.split(".")[0], (active.id,))
     anonymous = store.acl.token_by_secret(ANONYMOUS_SECRET).value

@@ -11,6 +11,7 @@ from pathlib import Path
 import msgspec
 
 from proconsul import VERSION
+from proconsul.domain.base import prepared
 from proconsul.domain.catalog import CRITICAL, CheckServiceNode
 from proconsul.domain.federation import ServerReport
 from proconsul.domain.golang.json import to_json
@@ -45,7 +46,7 @@ async def probe_report(
     port: FederationPort, replicators: Mapping[str, Replicator]
 ) -> reports.ProbeReport:
     """Probes all datacenters as `federation status` does, and adds gateways and replication."""
-    status = msgspec.convert(await port.quiet_report(), reports.Status)
+    status = msgspec.convert(await port.quiet_report(), prepared(reports.Status))
     gateways = {state.datacenter: _gateways(state.mesh_gateways or ()) for state in port.states()}
     gateways[port.datacenter] = _gateways(port.local_gateways())
     replicas = tuple(_progress(kind, replicators[kind].status) for kind in sorted(replicators))
