@@ -65,6 +65,10 @@ class MetadataQueries:
         """Returns True if snapshots of this state are unreadable for Consul 1.8."""
         return bool(METADATA.rows(self._tables()))
 
+    def last_write(self) -> int:
+        """Returns the index of the last change of any record, or 0 if there never was one."""
+        return self._tables().max_index(METADATA.index)
+
     def _result(self, value: T) -> QueryResult[T]:
-        index = max(self._tables().max_index(METADATA.index), 1)
+        index = max(self.last_write(), 1)
         return QueryResult(index, value, Watch(self._watches, (METADATA.index,)))

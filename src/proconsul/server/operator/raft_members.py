@@ -36,7 +36,7 @@ class RaftMembers:
     def __init__(self, config: ServerConfig, raft: RaftNode, lan: GossipPool) -> None:
         self._config, self._raft, self._lan = config, raft, lan
         self._plain_index = 0
-        """The index of `service-intentions` when `admit` last took a snapshot without them."""
+        """The index of later kinds and records when `admit` last took a snapshot without them."""
 
     def _deadline(self) -> float:
         return asyncio.get_running_loop().time() + CHANGE_S
@@ -48,9 +48,9 @@ class RaftMembers:
         """
         if not meta.is_proconsul and store.metadata.has_records():
             log.error(
-                "Server %s runs Consul, which cannot keep this datacenter's invitations, agents' CA or "
-                "changes of the federation, or its ranking for service-failover entries. It is not added to "
-                "Raft. Replace it with proconsul",
+                "Server %s runs Consul, which cannot keep this datacenter's invitations, agents' CA, "
+                "changes of the federation, virtual IPs, or its ranking for service-failover entries. It "
+                "is not added to Raft. Replace it with proconsul",
                 meta.name,
             )
             return False
@@ -67,9 +67,11 @@ class RaftMembers:
                 path,
             )
             return False
-        if meta.is_proconsul or not store.config_entries.had_later_kinds():
+        index = store.metadata.last_write()
+        if store.config_entries.had_later_kinds():
+            index = max(index, store.config_entries.get(SERVICE_INTENTIONS, "").index)
+        if meta.is_proconsul or not index:
             return True
-        index = store.config_entries.get(SERVICE_INTENTIONS, "").index
         if not store.config_entries.has_later_kinds() and index != self._plain_index:
             await self._raft.snapshot()
             self._plain_index = index
