@@ -68,6 +68,7 @@ FIELDS: dict[Method, list[dict[str, Any]]] = {
         *_each("service_kind", "", "mesh-gateway", use_service_kind=True),
     ],
     methods.INTERNAL_GATEWAY_SERVICE_DUMP: _each("service_name", "gw", "gw2"),
+    methods.INTERNAL_IMPLICIT_UPSTREAMS: _each("service_name", "db", "web"),
     methods.COORDINATE_LIST_NODES: _ALL,
     methods.COORDINATE_NODE: _NODES,
     methods.FEDERATION_STATE_GET: _each("datacenter", "dc2"),

@@ -24,6 +24,7 @@ from proconsul.rpc.table import EndpointTable
 from proconsul.server.acl.endpoints import access_control
 from proconsul.server.acl.source import resolver
 from proconsul.server.ca.endpoints import certificate_authority
+from proconsul.server.catalog.virtual_ips import virtual_ips
 from proconsul.server.config_entries.endpoints import config_entries
 from proconsul.server.intentions.endpoints import intentions
 from proconsul.server.queries.endpoints import prepared_queries
@@ -85,6 +86,7 @@ class HttpInMemory:
             config_entries(context),
             intentions(context),
             prepared_queries(context, self.tokens, list),
+            virtual_ips(context),
         )
         added = [endpoint for subsystem in others for endpoint in subsystem.endpoints]
         context.table = EndpointTable([*context.table, *added])
