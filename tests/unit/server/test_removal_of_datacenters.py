@@ -73,7 +73,12 @@ def test_a_promotion_while_removed_does_not_take_over_after_readmission(tmp_path
             await removed.wan.join([host_port(primary.wan.local().address)])
             await running.promote("dc1", force=True)
             await running.agree_on("dc1")
-            await running.promote("dc2")
+            # The first join may arrive while the primary's gossip still excludes dc2.
+            async with asyncio.timeout(30):
+                while refusals := (await running.promote("dc2")).refusals:
+                    assert "no server of 'dc2' responds" in refusals[-1]
+                    await removed.wan.join([host_port(primary.wan.local().address)])
+                    await asyncio.sleep(0.05)
             await running.agree_on("dc2")
 
     asyncio.run(test())
