@@ -8,12 +8,13 @@ BY_FILE := -n $(AGENT_JOBS) --dist loadfile --no-loadscope-reorder
 CONSOLE := src/proconsul/interfaces/console
 NODE_BIN := .peers/console-tools/node_modules/.bin
 
-.PHONY: help setup demo test unit interop e2e soak fuzz explore sim lint lint-console format screenshots bench hold lock peers clean
+.PHONY: help setup demo test unit interop interop-current e2e soak fuzz explore sim lint lint-console format screenshots bench hold lock peers clean
 
 help:
 	@echo "make demo [ONCE=1]  federate two datacenters through Envoy gateways, and prove it"
 	@echo "make test           all tests and checks"
 	@echo "make soak           longer proofs than CI has time for, over an hour"
+	@echo "make interop-current CONSUL=path   all roles and a rolling migration beside that Consul"
 	@echo "make setup          .venv with the locked dependencies (the others run it first)"
 	@echo "make fuzz SECONDS=n every decoder of bytes from outside, with random seeds"
 	@echo "make explore        commands, wake-ups, replication and mesh settings, each for SECONDS=n with random seeds"
@@ -37,10 +38,17 @@ test: lint unit interop e2e
 unit: setup
 	PYTHONHASHSEED=$(or $(EXPLORE),1) $(BIN)/python -m pytest -n $(PYTEST_JOBS) -q --timeout=300 \
 	  --randomly-seed=$(or $(EXPLORE),1) $(if $(EXPLORE),--hypothesis-seed=$(EXPLORE)) \
-	  --ignore=tests/interop --ignore=tests/e2e $(ARGS)
+	  --ignore=tests/interop --ignore=tests/e2e --ignore=tests/current $(ARGS)
 
 interop: setup peers
 	$(PEERS_PYTEST) $(BY_FILE) --timeout=300 tests/interop $(ARGS)
+
+# Beside the version of Consul that you run. The project does not ship one
+interop-current: setup peers
+	$(if $(CONSUL),,$(error Give the path of a Consul binary: make interop-current CONSUL=/usr/bin/consul))
+	@$(CONSUL) version | sed -n 1p
+	PROCONSUL_REQUIRE_PEERS=1 PROCONSUL_CURRENT_CONSUL_BIN=$(CONSUL) \
+	  $(PEERS_PYTEST) -n $(PYTEST_JOBS) --dist loadfile --timeout=1800 tests/current $(ARGS)
 
 # What measures time has the cores for itself, afterwards. Status 5: ARGS name no test of that kind
 e2e: setup peers

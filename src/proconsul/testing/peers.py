@@ -36,6 +36,14 @@ def consul() -> str:
     )
 
 
+def current_consul() -> str:
+    """Returns the path of a Consul of today, such as 1.16.4, from `PROCONSUL_CURRENT_CONSUL_BIN`."""
+    path = shutil.which(os.environ.get("PROCONSUL_CURRENT_CONSUL_BIN", ""))
+    if path is None:
+        missing("no current Consul: run make interop-current CONSUL=/path/to/consul")
+    return str(Path(path).absolute())
+
+
 def programs() -> Path:
     """Returns the directory of scripts/get-programs, with programs that people use with Consul."""
     for path in _fetch(_PROGRAMS):
