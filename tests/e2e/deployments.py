@@ -15,7 +15,7 @@ from e2e_support import QUIET_MACHINE
 from proconsul.testing.datacenters.spec import AclSpec, DatacenterSpec, Host, Software, WorldSpec
 from proconsul.testing.datacenters.world import World
 
-OURS, THEIRS = Software.PROCONSUL, Software.CONSUL
+OURS, THEIRS, CURRENT = Software.PROCONSUL, Software.CONSUL, Software.CURRENT_CONSUL
 
 CONFIG: Mapping[str, object] = {
     # Consul tries its first join of the WAN before its gateways are up, then waits this long

@@ -34,7 +34,7 @@ def server_of(world: World, software: Software) -> Host:
 
 def command(world: World, host: Host, software: Software, *argv: str) -> str:
     """Output of either's command, run on a host against its agent. Raises OSError if it fails."""
-    binary = [world.programs.consul] if software is THEIRS else world.programs.proconsul()
+    binary = world.programs.command(software)
     done = subprocess.run(
         world.network.command(host, [*binary, *argv]),
         capture_output=True,

@@ -14,7 +14,9 @@ docs/testing.md is its manual. The names in `__all__` are public: they stay, and
 from __future__ import annotations
 
 import contextlib
+import os
 import re
+import shutil
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
@@ -82,10 +84,16 @@ def running_world(
     """
     if network is None:
         network = LoopbackNetwork() if netns.why_not() else NetnsNetwork()
-    real = any(d.software is Software.CONSUL for d in spec.datacenters)
+    used = {d.software for d in spec.datacenters}
+    # A host may become a current Consul later, even if no datacenter starts with it.
+    current = Software.CURRENT_CONSUL in used or shutil.which(
+        os.environ.get("PROCONSUL_CURRENT_CONSUL_BIN", "")
+    )
     gateways = any(d.gateways for d in spec.datacenters)
     programs = Programs(
-        consul=peers.consul() if real else "", envoy=peers.envoy() if gateways else ""
+        consul=peers.consul() if Software.CONSUL in used else "",
+        current_consul=peers.current_consul() if current else "",
+        envoy=peers.envoy() if gateways else "",
     )
     with World(spec, network, programs) as world:
         try:

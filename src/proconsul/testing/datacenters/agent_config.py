@@ -8,7 +8,7 @@ from pathlib import Path
 
 from proconsul.testing.datacenters.network import HostPorts
 from proconsul.testing.datacenters.pki import Pki
-from proconsul.testing.datacenters.spec import GATEWAY_PORT, AclSpec, Host, WorldSpec
+from proconsul.testing.datacenters.spec import GATEWAY_PORT, AclSpec, Host, Software, WorldSpec
 
 
 def agent_config(
@@ -16,6 +16,9 @@ def agent_config(
 ) -> Mapping[str, object]:
     """Returns the configuration as JSON values. `hosts` are all hosts of the world, for joining."""
     servers = [h for h in hosts if h.is_server and h.datacenter.name == host.datacenter.name]
+    # With certificates, today's Consul serves plain gRPC only if this port is named. 1.8 rejects the key.
+    current = Software.CURRENT_CONSUL in {host.software, host.datacenter.software}
+    no_grpc_tls = {"grpc_tls": -1} if current else {}
     config: dict[str, object] = {
         "datacenter": host.datacenter.name,
         "primary_datacenter": spec.primary.name,
@@ -27,7 +30,7 @@ def agent_config(
         "advertise_addr": host.lan,
         "client_addr": ports.http[0],
         "addresses": {"http": ports.http[0], "grpc": ports.grpc[0]},
-        "ports": {"http": ports.http[1], "grpc": ports.grpc[1], "dns": -1},
+        "ports": {"http": ports.http[1], "grpc": ports.grpc[1], "dns": -1, **no_grpc_tls},
         "retry_join": [server.lan for server in servers if server is not host],
         "retry_interval": "1s",
         "leave_on_terminate": False,

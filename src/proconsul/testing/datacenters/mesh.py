@@ -170,7 +170,7 @@ class Mesh:
     ) -> tuple[Process, EnvoyAdmin]:
         """Runs `connect envoy` with these flags. `name` is for its log."""
         port, ports = self.port(), self.world.network.ports(host)
-        argv = self.world.programs.proxy(ports, (self._local(host), port), flags)
+        argv = self.world.programs.proxy(ports, (self._local(host), port), flags, host.software)
         process = self.world.run(host, f"{name}-envoy", argv, {"CONSUL_HTTP_TOKEN": token})
         return process, EnvoyAdmin(self.client(host, port))
 

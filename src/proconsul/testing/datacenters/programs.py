@@ -34,6 +34,8 @@ class Programs:
     envoy: str = ""
     profile: tuple[str, ...] = ()
     """Words before the agent's own command line, for measurements."""
+    current_consul: str = ""
+    """The binary of `Software.CURRENT_CONSUL`."""
 
     def proconsul(self) -> list[str]:
         """Returns the `proconsul` command of this installation."""
@@ -42,12 +44,21 @@ class Programs:
             return [str(beside)]
         return [sys.executable, "-m", "proconsul.cli.main"]
 
+    def command(self, software: Software) -> list[str]:
+        """Returns the command of a program, without arguments. Raises WorldError if it is missing."""
+        if software is Software.PROCONSUL:
+            return self.proconsul()
+        path, remedy = {
+            Software.CONSUL: (self.consul, "scripts/get-consul fetches it"),
+            Software.CURRENT_CONSUL: (self.current_consul, "set PROCONSUL_CURRENT_CONSUL_BIN"),
+        }[software]
+        if not os.access(path, os.X_OK):
+            raise WorldError(f'no Consul at "{path}"; {remedy}')
+        return [path]
+
     def agent(self, software: Software, config: Path) -> list[str]:
-        if software is Software.CONSUL:
-            if not os.access(self.consul, os.X_OK):
-                raise WorldError(f'no Consul at "{self.consul}"; scripts/get-consul fetches it')
-            return [self.consul, "agent", "-config-file", str(config)]
-        return [*self.profile, *self.proconsul(), "agent", "-config-file", str(config)]
+        profile = self.profile if software is Software.PROCONSUL else ()
+        return [*profile, *self.command(software), "agent", "-config-file", str(config)]
 
     def static_gateway(self, config: Path) -> list[str]:
         return envoy_argv(find_envoy(self.envoy), str(config), _ENVOY_OPTIONS)
@@ -60,12 +71,21 @@ class Programs:
             *("-address", f"{host.lan}:{GATEWAY_PORT}"),
             *("-wan-address", f"{host.wan}:{GATEWAY_PORT}"),
             *(f"-bind-address=bind{n}={bind}:{GATEWAY_PORT}" for n, bind in enumerate(binds)),
-        ])  # fmt: skip
+        ], host.software)  # fmt: skip
 
-    def proxy(self, ports: HostPorts, admin: tuple[str, int], flags: Sequence[str]) -> list[str]:
+    def proxy(
+        self,
+        ports: HostPorts,
+        admin: tuple[str, int],
+        flags: Sequence[str],
+        software: Software = Software.PROCONSUL,
+    ) -> list[str]:
         """Returns the command line of `connect envoy` for the proxy that `flags` name."""
+        if software is Software.CURRENT_CONSUL:
+            # Consul knows only the versions of Envoy that existed at its release.
+            flags = [*flags, "-ignore-envoy-compatibility"]
         return [
-            *self.proconsul(), "connect", "envoy", *flags,
+            *self.command(software), "connect", "envoy", *flags,
             *("-admin-bind", host_port(admin)),
             *("-http-addr", host_port(ports.http)),
             *("-grpc-addr", host_port(ports.grpc)),

@@ -39,6 +39,8 @@ class Software(Enum):
     PROCONSUL = "proconsul"
     CONSUL = "consul"
     """Consul 1.8.7. Its gateways are Envoys with a static configuration."""
+    CURRENT_CONSUL = "current-consul"
+    """A Consul of today, such as 1.16.4. It configures its gateways and sidecars by its own xDS."""
 
 
 class WanAddress(Enum):

@@ -294,6 +294,9 @@ class World:
             token = {"CONSUL_HTTP_TOKEN": self.spec.acl.master} if self.spec.acl else {}
             envoy = Process(f"{host.label} envoy", argv, directory / "envoy.log", token)
         before = self._running.get(host.label)
+        if envoy and before and before.envoy:
+            # A gateway may outlive its agent. It gets the new command line at its next start.
+            before.envoy.argv, envoy = envoy.argv, before.envoy
         self._running[host.label] = Running(agent, envoy, before.others if before else [])
 
     def _gateway_command(self, host: Host) -> list[str]:
