@@ -22,6 +22,7 @@ from typing import Any, TypeVar
 
 import pytest
 
+from proconsul.testing import peers
 from proconsul.testing.ports import free_port
 from proconsul.testing.trees import alike_in_1_8
 
@@ -51,6 +52,11 @@ DYING = {"gossip_lan": {"probe_interval": "500ms", "probe_timeout": "400ms", "su
 """How soon members that die are found dead: after 3.5 s, not 5; for tests that wait for that."""
 WAIT_TIMEOUT_S = 90.0
 """An agent starts within 3 s on an idle machine, and within half a minute on a very busy one."""
+
+
+def current() -> tuple[str, ...]:
+    """Returns the command of today's Consul, which takes the place of `THEIRS` in tests/current."""
+    return (peers.current_consul(),)
 
 
 def free_address() -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from agent_support import KEEP_DEAD, OURS, STEADY, THEIRS, AgentProcess, Agents, until
+from agent_support import KEEP_DEAD, OURS, STEADY, THEIRS, AgentProcess, Agents, current, until
 
 Letters = dict[str, tuple[str, ...]]
 PROGRAMS: Letters = {"o": OURS, "t": THEIRS}
@@ -32,7 +32,8 @@ class Cluster:
         config["autopilot"] = KEEP_DEAD | config.get("autopilot", {})
         self.servers = [
             agents.make(
-                PROGRAMS[letter], f"s{i}", server=True, bootstrap_expect=len(mixture),
+                current() if letter == "c" else PROGRAMS[letter],
+                f"s{i}", server=True, bootstrap_expect=len(mixture),
                 connect={"enabled": True}, retry_interval="1s",
                 # The majority kind has the shorter timeouts, so it usually leads first.
                 performance={

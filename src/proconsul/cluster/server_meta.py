@@ -39,6 +39,7 @@ class ServerMeta(Struct, frozen=True):
     non_voter: bool = False
     use_tls: bool = False
     is_proconsul: bool = False
+    is_enterprise: bool = False
 
     @property
     def destination(self) -> Destination:
@@ -74,4 +75,5 @@ def parse_server(name: str, address: str, tags: Mapping[str, str]) -> ServerMeta
         non_voter="nonvoter" in tags,
         use_tls="use_tls" in tags,
         is_proconsul="proconsul" in tags,
+        is_enterprise="+ent" in tags["build"] or "ft_ns" in tags,  # the flag for namespaces
     )

@@ -1,31 +1,76 @@
-"""Decides by a server's version whether it may vote. No other module compares the versions of peers.
+"""Decides by a peer's version what it understands and whether it may vote (ADR 25).
 
-A voter can become the leader, and a leader decides what is in the log. Later versions of Consul write entries
-that we cannot apply, which stops all our servers. Such a server may follow the log, but must never lead.
+No other module compares the versions of peers. A voter can become the leader, and a leader decides what is in
+the log. So a server whose entries we might be unable to apply may follow the log, but must never lead.
 """
 
 from __future__ import annotations
 
-from proconsul.cluster.server_meta import ServerMeta
+import re
+from collections.abc import Iterable
+from enum import StrEnum
 
-_VOTING_VERSIONS = frozenset(f"1.{minor}" for minor in range(11))
-"""Consul 1.9 and 1.10 hold back their new entries while a server lacks the tag `ft_si`, as ours do."""
+from proconsul.cluster.server_meta import ServerMeta
+from proconsul.domain.levels import Level
+
+_TESTED = ((1, 8, 7), (1, 16, 4))
+_FIRST_UNKNOWN = (1, 23)
+"""The types of log entries are known up to Consul 1.22."""
+
+
+class Support(StrEnum):
+    """Whether a version of Consul can share a quorum with us."""
+
+    TESTED = "tested"
+    EXPECTED = "expected to work"
+    REFUSED = "refused"
+
+
+def _numbers(version: str) -> tuple[int, ...]:
+    found = re.search(r"(\d{1,9})\.(\d{1,9})\.(\d{1,9})", version)
+    return tuple(map(int, found.groups())) if found else ()
+
+
+def support_of(version: str) -> Support:
+    """Classifies a version of Consul, such as `1.16.4`, or a `build` tag, such as `1.16.4+ent:abc`."""
+    numbers = _numbers(version)
+    if "+ent" in version or not numbers or numbers >= _FIRST_UNKNOWN:
+        return Support.REFUSED
+    return Support.TESTED if numbers in _TESTED else Support.EXPECTED
+
+
+def level_of(server: ServerMeta) -> Level:
+    """Returns the data model that a server understands."""
+    if server.is_proconsul:
+        return Level.PROCONSUL
+    numbers = _numbers(server.build)
+    if numbers >= (1, 16):
+        return Level.CONSUL_1_16
+    return Level.CONSUL_1_9 if numbers >= (1, 9) else Level.CONSUL_1_8
+
+
+def common_level(servers: Iterable[ServerMeta]) -> Level:
+    """Returns the data model that all these servers understand; the highest one if there are none."""
+    return min(map(level_of, servers), default=Level.PROCONSUL)
 
 
 def may_vote(server: ServerMeta) -> bool:
     """Returns True if we can apply the log that this server would write as the leader."""
-    return server.is_proconsul or server.build.rpartition(".")[0] in _VOTING_VERSIONS
+    if server.is_proconsul:
+        return True
+    return not server.is_enterprise and support_of(server.build) is not Support.REFUSED
 
 
 def drops_later_fields(server: ServerMeta) -> bool:
-    """Returns True for the versions of Consul that we share a quorum with, which lack today's fields."""
-    return not server.is_proconsul and may_vote(server)
+    """Returns True for the versions of Consul that lack today's fields."""
+    return level_of(server) < Level.CONSUL_1_16
 
 
 def explain_no_vote(server: ServerMeta) -> str:
     """Returns the log message about a server that may not vote."""
+    edition = "Consul Enterprise" if server.is_enterprise else "Consul"
     return (
-        f"Server {server.node} runs Consul {server.build} and gets no vote, because as the leader it would "
-        "write log entries that proconsul cannot apply. It does not count for the quorum or for "
-        "bootstrap_expect. Replace it with proconsul or Consul 1.8"
+        f"Server {server.node} runs {edition} {server.build} and gets no vote, because as the leader it "
+        "could write log entries that proconsul cannot apply. It does not count for the quorum or for "
+        "bootstrap_expect. Replace it with proconsul, or with the community edition of Consul up to 1.22"
     )

@@ -29,7 +29,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.operator import AutopilotSetConfigRequest
 from proconsul.domain.prepared_query import PreparedQueryRequest
 from proconsul.domain.session import SessionRequest
-from proconsul.domain.system_metadata import SystemMetadataEntry
+from proconsul.domain.system_metadata import SystemMetadataEntry, SystemMetadataRequest
 from proconsul.domain.txn import TxnOp, TxnRequest
 from proconsul.domain.validate import free_form_problem
 from proconsul.util.errors import WireError
@@ -63,6 +63,7 @@ COMMAND_TYPES: dict[int, Any] = {
     MessageType.ACL_AUTH_METHOD_SET: acl.ACLAuthMethodBatchSetRequest,
     MessageType.ACL_AUTH_METHOD_DELETE: acl.ACLAuthMethodBatchDeleteRequest,
     MessageType.FEDERATION_STATE: FederationStateRequest,
+    MessageType.SYSTEM_METADATA: SystemMetadataRequest,
     MessageType.SERVICE_INTENTIONS: ConfigEntryRequest,
     MessageType.RECORD: SystemMetadataEntry,
 }
@@ -107,6 +108,7 @@ def _check_for_consul(request: object) -> None:
             IntentionRequest(intention=None)
             | PreparedQueryRequest(query=None)
             | FederationStateRequest(state=None)
+            | SystemMetadataRequest(entry=None)
             | NodeCoordinate(coord=None)
             | ca.CARequest(op=ca.CA_SET_CONFIG | ca.CA_SET_ROOTS_AND_CONFIG, config=None)
             | ca.CARequest(

@@ -17,6 +17,7 @@ from proconsul.domain.errors import DomainError
 T = TypeVar("T")
 
 KEY_PREFIX = "proconsul/"
+UPSERT, DELETE = "upsert", "delete"
 
 
 class SystemMetadataEntry(GoStruct, frozen=True, gc=False):
@@ -26,6 +27,14 @@ class SystemMetadataEntry(GoStruct, frozen=True, gc=False):
     value: str = ""
     create_index: int = 0
     modify_index: int = 0
+
+
+class SystemMetadataRequest(GoStruct, frozen=True, gc=False):
+    """Consul's command, which writes or deletes a row unconditionally."""
+
+    datacenter: str = ""
+    op: str = ""
+    entry: SystemMetadataEntry | None = None
 
 
 @dataclass(frozen=True)

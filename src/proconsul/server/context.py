@@ -16,11 +16,19 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 from msgspec.structs import replace
 
 from proconsul.cluster.rate import Signal
+from proconsul.cluster.versions import level_of
 from proconsul.domain.commands import check_command
 from proconsul.domain.errors import DomainError
 from proconsul.domain.later_use import unstorable
+from proconsul.domain.levels import Level
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
-from proconsul.domain.system_metadata import Record
+from proconsul.domain.system_metadata import (
+    DELETE,
+    UPSERT,
+    Record,
+    SystemMetadataEntry,
+    SystemMetadataRequest,
+)
 from proconsul.raft.errors import ApplyTimeout
 from proconsul.rpc.blocking import BlockingLimits
 from proconsul.rpc.caller import RpcCaller
@@ -111,18 +119,40 @@ class ServerContext:
         """Limits the large writes in flight. A value is copied about ten times on its way into the state."""
         return self._large_writes.slot() if size > LARGE_WRITE_BYTES else nullcontext()
 
-    def has_consul_servers(self) -> bool:
-        """Returns True if Raft has a server of real Consul, with or without a vote.
+    def level(self) -> Level:
+        """Returns the data model that every server in Raft understands, with or without a vote.
 
-        A server that gossip does not know counts as Consul, unless Consul could not read the state.
+        A server that gossip does not know counts as the oldest version that could read the state.
         """
         peers = self._raft.configuration()[0].servers
-        is_ours = {server.id: server.is_proconsul for server in self._servers_for(peers)}
-        found = {is_ours.get(peer.id) for peer in peers}
-        is_only_ours = (
-            self.store.config_entries.has_later_kinds() or self.store.metadata.has_records()
+        known = {server.id: level_of(server) for server in self._servers_for(peers)}
+        levels = (known.get(peer.id) or self._level_of_state() for peer in peers)
+        return min(levels, default=Level.PROCONSUL)
+
+    def _level_of_state(self) -> Level:
+        if self.store.config_entries.has_later_kinds() or self.store.metadata.has_records():
+            return Level.PROCONSUL
+        return Level.CONSUL_1_9 if self.store.metadata.has_rows() else Level.CONSUL_1_8
+
+    def has_consul_servers(self) -> bool:
+        """Returns True if Raft has, or may have, a server of real Consul of any version."""
+        return self.level() < Level.PROCONSUL
+
+    async def set_metadata(self, key: str, value: str) -> None:
+        """Writes a row of the system metadata. An empty value deletes it.
+
+        Raises Raft's errors, and `DomainError` while a server of Consul 1.8 is in Raft.
+        """
+        if self.level() < Level.CONSUL_1_9:
+            raise DomainError(
+                f"{self.datacenter} has a server of Consul 1.8, which cannot store {key}: "
+                "replace it with proconsul, or remove it from Raft"
+            )
+        request = SystemMetadataRequest(
+            op=UPSERT if value else DELETE, entry=SystemMetadataEntry(key, value)
         )
-        return False in found or (None in found and not is_only_ours)
+        # Consul 1.8 may join after the row is deleted, and then skips the entry.
+        await self.apply(MessageType.SYSTEM_METADATA, request, may_ignore=True)
 
     @staticmethod
     def unix_ns() -> int:
@@ -184,7 +214,7 @@ class ServerContext:
 
         With `may_ignore`, servers that do not know this type of command skip it.
         """
-        if (problem := unstorable(request, self.datacenter)) and self.has_consul_servers():
+        if (problem := unstorable(request, self.datacenter)) and self.level() < Level.CONSUL_1_16:
             raise StateError(problem)
         data = encode_command(type_, request)
         if may_ignore:

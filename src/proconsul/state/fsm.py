@@ -70,6 +70,11 @@ class Fsm:
         `extensions` and `term` are the log entry's, for commands that a peer sent in chunks; all
         chunks but the last return None. Raises `FsmError` if the entry cannot be applied.
         """
+        if (
+            len(data) == 1
+            and data[0] & ~IGNORE_UNKNOWN_TYPE_FLAG == MessageType.VERIFIER_CHECKPOINT
+        ):
+            return None  # Its extensions are a checksum of the log, and not the header of a chunk.
         if extensions:
             whole = self._chunker.add(data, extensions, term)
             if whole is None:
@@ -209,7 +214,7 @@ _REQUESTS: dict[int, Any] = {
         MessageType.REGISTER, MessageType.DEREGISTER, MessageType.KVS, MessageType.SESSION,
         MessageType.TOMBSTONE, MessageType.TXN, MessageType.COORDINATE_BATCH_UPDATE, MessageType.AUTOPILOT,
         MessageType.CONNECT_CA, MessageType.CONNECT_CA_LEAF, MessageType.FEDERATION_STATE,
-        MessageType.RECORD,
+        MessageType.RECORD, MessageType.SYSTEM_METADATA,
     )
 }  # fmt: skip
 """These commands are decoded before they are applied. The handlers of the others
@@ -230,6 +235,7 @@ _COMMANDS: dict[int, Callable[[Transaction, Any], Any]] = {
     MessageType.CONNECT_CA_LEAF: _ca_leaf,
     MessageType.FEDERATION_STATE: _federation_state,
     MessageType.INTENTION: intentions.apply,
+    MessageType.SYSTEM_METADATA: system_metadata.apply,
     MessageType.RECORD: system_metadata.compare_and_set,
     **acl.COMMANDS,
 }

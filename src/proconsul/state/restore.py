@@ -25,15 +25,14 @@ from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType
 from proconsul.domain.operator import AutopilotConfig
 from proconsul.domain.session import Session
-from proconsul.domain.system_metadata import SystemMetadataEntry
 from proconsul.state import (
     config_entries,
     connect,
     coordinates,
     federation,
+    kept,
     kv,
     sessions,
-    system_metadata,
 )
 from proconsul.state.acl import BOOTSTRAP
 from proconsul.state.catalog import nodes
@@ -147,7 +146,7 @@ def split_records(chunks: Iterable[bytes]) -> Iterator[list[bytes]]:
 
 
 _TYPE_MAX = 0x7F
-"""Beyond, a type byte is not a msgpack number of one byte; Consul's types end at 30."""
+"""Beyond, a type byte is not a msgpack number of one byte."""
 _decode_entry = msgspec.msgpack.Decoder(prepared(DirEntry)).decode
 
 
@@ -192,6 +191,8 @@ def _restore(tx: Transaction, chunker: ChunkAssembler, number: int, body: memory
         TABLES[type_].restore(tx, body)
     elif type_ is MessageType.CHUNKING_STATE:
         chunker.load(body)
+    elif type_ in kept.TYPES:
+        kept.restore(tx, type_, body)
     else:
         raise FsmError(f"snapshot has a record of type {type_.name}, which cannot be restored")
 
@@ -246,7 +247,6 @@ _ROWS: dict[MessageType, tuple[type, Callable[[Transaction, Any], None]]] = {
     MessageType.CONNECT_CA_PROVIDER_STATE: (CAConsulProviderState, _ca_provider),
     MessageType.CONNECT_CA_CONFIG: (CAConfiguration, connect.restore_config),
     MessageType.FEDERATION_STATE: (FederationStateRequest, _federation),
-    MessageType.SYSTEM_METADATA: (SystemMetadataEntry, system_metadata.restore),
     MessageType.INDEX: (IndexEntry, _index),
     MessageType.ACL: (ACL, _legacy_token),
     MessageType.ACL_BOOTSTRAP: (ACLBootstrap, _legacy_bootstrap),

@@ -20,7 +20,7 @@ from proconsul.domain.catalog import HealthCheck, Node, RegisterRequest
 from proconsul.domain.federation import FEDERATION_UPSERT, FederationStateRequest
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType
-from proconsul.state import config_entries, table
+from proconsul.state import config_entries, kept, table
 from proconsul.state.chunking import ChunkAssembler
 from proconsul.state.read_snapshots import ReadSnapshot
 from proconsul.state.sorted_rows import SortedRows
@@ -89,6 +89,7 @@ def _records(
         table.dump(t),
         config_entries.dump(t),
         _plain(MessageType.FEDERATION_STATE, states),
+        kept.dump(t),
         _plain(MessageType.INDEX, index),
         iter([(MessageType.CHUNKING_STATE, chunks)]),
     ]

@@ -5,8 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from proconsul.domain.system_metadata import KEY_PREFIX, Record, SystemMetadataEntry
-from proconsul.state.errors import FsmError
+from proconsul.domain.system_metadata import (
+    DELETE,
+    KEY_PREFIX,
+    UPSERT,
+    Record,
+    SystemMetadataEntry,
+    SystemMetadataRequest,
+)
+from proconsul.state.errors import StateError
 from proconsul.state.table import METADATA
 from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction
@@ -27,13 +34,24 @@ def compare_and_set(tx: Transaction, entry: SystemMetadataEntry) -> bool:
     return True
 
 
-def restore(tx: Transaction, entry: SystemMetadataEntry) -> None:
-    """Inserts a row of a snapshot. Raises `FsmError` for Consul's own keys, which we would not obey."""
-    if not entry.key.startswith(KEY_PREFIX):
-        raise FsmError(
-            f"Unrecognized msg type 31: the system metadata {entry.key[:64]!r} is from Consul 1.9 or later"
-        )
-    METADATA.insert(tx, entry)
+def apply(tx: Transaction, request: SystemMetadataRequest) -> bool | None:
+    """Writes or deletes a row, as Consul does. Raises `StateError` for an unknown operation or no key."""
+    entry = request.entry or SystemMetadataEntry()
+    if request.op == DELETE:
+        METADATA.delete(tx, entry.key)
+        return None
+    if request.op != UPSERT:
+        raise StateError(f"invalid system metadata operation type: {request.op}")
+    if not entry.key:
+        raise StateError("missing key on system metadata")
+    METADATA.put(tx, entry)
+    return True
+
+
+def value_of(tables: Tables, key: str) -> str:
+    """Returns the value of a row, such as Consul's `virtual-ips`, or "" if there is none."""
+    row = METADATA.rows(tables).get(key)
+    return row.value if row else ""
 
 
 class MetadataQueries:
@@ -62,6 +80,10 @@ class MetadataQueries:
         return self._result(None)
 
     def has_records(self) -> bool:
+        """Returns True if there are records of our own subsystems."""
+        return any(key.startswith(KEY_PREFIX) for key in METADATA.rows(self._tables()))
+
+    def has_rows(self) -> bool:
         """Returns True if snapshots of this state are unreadable for Consul 1.8."""
         return bool(METADATA.rows(self._tables()))
 

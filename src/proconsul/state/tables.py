@@ -132,6 +132,8 @@ class Tables:
         """Keys of these rows by another field that is unique."""
         self.unknown: dict[tuple[int, Any], dict[bytes, Any]] = {}
         """By type and key: fields of rows that our structs lack (`domain.unknown_fields`)."""
+        self.kept: dict[tuple[int, Any], bytes] = {}
+        """By type and key: the snapshot records of features that we lack (`state.kept`)."""
 
     def node_changes(self, key: str) -> None:
         """Must be called before a node, or a service or check on it, is inserted, replaced or removed."""

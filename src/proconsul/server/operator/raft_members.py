@@ -46,7 +46,9 @@ class RaftMembers:
 
         Once they are deleted, takes a snapshot, since Consul could not read the last one.
         """
-        if not meta.is_proconsul and store.metadata.has_records():
+        if not drops_later_fields(meta):
+            return True
+        if store.metadata.has_records():
             log.error(
                 "Server %s runs Consul, which cannot keep this datacenter's invitations, agents' CA, "
                 "changes of the federation, virtual IPs, or its ranking for service-failover entries. It "

@@ -325,7 +325,8 @@ def _consul(name: str, version: str) -> Member:
 
 
 @pytest.mark.parametrize(
-    ("version", "votes"), [("1.8.7", True), ("1.10.12", True), ("1.16.4", False), ("2.0.0", False)]
+    ("version", "votes"),
+    [("1.8.7", True), ("1.10.12", True), ("1.16.4", True), ("1.16.4+ent", False), ("2.0.0", False)],
 )
 def test_a_server_whose_log_we_cannot_apply_is_not_promoted(version: str, votes: bool) -> None:
     ours, theirs = _member("s1"), _consul("s2", version)
@@ -337,7 +338,7 @@ def test_a_server_whose_log_we_cannot_apply_is_not_promoted(version: str, votes:
 
 
 def test_an_upgraded_voter_is_demoted_once_the_others_have_a_quorum() -> None:
-    members = [_member("s1"), _member("s2"), _consul("s3", "1.16.4")]
+    members = [_member("s1"), _member("s2"), _consul("s3", "2.0.0")]
     cluster = _Cluster(members, list(map(_peer, members)))
     pilot = _pilot(cluster)
     for healthy, done in (("s3", []), ("s2", [("demote", members[2].tags["id"])])):
@@ -355,7 +356,7 @@ def test_a_cluster_begins_without_the_vote_of_a_later_consul(
         found = server_tags(config, wan=wan)
         if config.identity.node_name == "later":
             del found["proconsul"]
-            found["build"] = "1.16.4:abc"
+            found["build"] = "2.0.0:abc"
         return found
 
     monkeypatch.setattr(gossip, "server_tags", tags)
@@ -374,4 +375,4 @@ def test_a_cluster_begins_without_the_vote_of_a_later_consul(
             assert not first._may_elect(peer.address)
 
     asyncio.run(run())
-    assert "later runs Consul 1.16.4 and gets no vote" in log.error.call_args.args[1]
+    assert "later runs Consul 2.0.0 and gets no vote" in log.error.call_args.args[1]
