@@ -12,6 +12,7 @@ from http_in_memory import HttpInMemory
 from msgspec.structs import asdict, replace
 from wake_commands import IDS, Command
 from wake_queries import BLOCKING, FIELDS, PATHS
+from wake_subscribers import Subscribers
 
 from proconsul.agent import cache_types
 from proconsul.agent.cache import Cache, CacheOptions
@@ -87,6 +88,7 @@ class WatchedServer:
             CacheOptions(),
             self._authorizer,
         )
+        self._subscribers = Subscribers(http, self._scope, self._token)
         self._queries = [
             (method, method.request(**{"datacenter": "dc1", "token": self._token, **fields}))
             for method in BLOCKING
@@ -177,6 +179,7 @@ class WatchedServer:
                 watcher.resume(self._scope)
         await self._check_response_cache()
         await asyncio.sleep(within_s)
+        await self._subscribers.check()
         self._results = await self._read_all()
         for query, group, fresh in zip(self._queries, self._watchers, self._results, strict=True):
             for watcher, what in zip(group, ("watcher", "agent's cache"), strict=False):

@@ -47,6 +47,7 @@ from proconsul.server.promotion.exchange import RoleExchange
 from proconsul.server.readiness import Readiness
 from proconsul.server.removal.enforcement import keep_out
 from proconsul.server.routes import ServerRoutes
+from proconsul.server.streaming.publisher import EventPublisher
 from proconsul.server.subsystems import subsystems
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import host_port
@@ -116,6 +117,7 @@ class Server:
         )
 
         self.acl = resolver(self.context)
+        self.publisher = EventPublisher(self.store, self.acl, self.readiness.has_caught_up)
         self.routes = ServerRoutes(
             self.context, self.raft, self.readiness, network, self.acl, self._scope
         )
@@ -218,6 +220,7 @@ class Server:
         await bootstrap_alone(self.config, self.raft, self._scope)
         await self.network.start(self._scope, self.port.limiter)
         _ = self._scope.supervise("roles", self.context.roles.follow_log)
+        _ = self._scope.supervise("subscribers", self.publisher.watch_tokens)
         _ = self._scope.supervise("metrics", self._measure)
         _ = self._scope.supervise(
             "removal", partial(keep_out, self.context, self.network, self.port)

@@ -54,6 +54,10 @@ class AclQueries:
         """Reports a change of anything that decides what a token may do."""
         return Watch(self._watches, (TOKENS.index, POLICIES.index, ROLES.index))
 
+    def last_change(self) -> int:
+        """Returns the index at which `changes` last fired."""
+        return self._tables().max_index(TOKENS.index, POLICIES.index, ROLES.index)
+
     def was_written(self, table: Table[Any]) -> bool:
         """Whether a table has rows, or had some."""
         return self._tables().index.get(table.index, 0) > 0

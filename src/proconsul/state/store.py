@@ -44,6 +44,8 @@ class Store:
         self._watches = WatchRegistry()
         self.on_lock_delay: Callable[[Collection[str], int], None] | None = None
         """Called with keys that lost their lock with a session, and for how many ns to wait."""
+        self.restored_index = 0
+        """The highest index of the last snapshot that was loaded."""
         tables, watches = self._current, self._watches
         self.catalog = CatalogQueries(tables, watches)
         self.kv = KvQueries(tables, watches)
@@ -114,6 +116,7 @@ class Store:
     def replace_all(self, tables: Tables) -> None:
         """Swap in restored tables. Every watch fires; indexes may go backwards, here only."""
         self._tables = tables
+        self.restored_index = self.last_index()
         self._watches.take_local_indexes(tables.index)
         self._watches.fire_all()
 

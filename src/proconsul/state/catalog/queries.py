@@ -198,6 +198,13 @@ class CatalogQueries:
         found = yield from tags_by_service((row.service, row.tags) for row in rows)
         return QueryResult(index, found, watch)
 
+    def typical_names(self) -> Steps[QueryResult[list[str]]]:
+        """The sorted names of the services that have an instance which is no proxy or gateway."""
+        index, watch = self._index_and_watch((SERVICES,), SERVICES)
+        rows = [row for of_node in self._tables().services.values() for row in of_node.values()]
+        found = yield from tags_by_service((row.service, None) for row in rows if not row.kind)
+        return QueryResult(index, list(found), watch)
+
     def service_nodes(
         self,
         name: str,

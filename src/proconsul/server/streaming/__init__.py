@@ -1,0 +1,1 @@
+"""The event publisher, and the subscriptions of client agents."""

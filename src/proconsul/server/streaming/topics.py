@@ -1,0 +1,79 @@
+"""What can be subscribed to: the query behind each topic, and who may see its rows.
+
+The topics are those of Consul's `pbsubscribe`, except that one topic covers all kinds of config entries.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable
+from enum import Enum, auto
+from typing import Any, NamedTuple
+
+from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.server.acl.filtering import readable_services, sees_service
+from proconsul.state.store import Store
+from proconsul.state.watch import QueryResult
+from proconsul.util.steps import Steps, map_rows
+
+
+class Topic(Enum):
+    """A type of result."""
+
+    HEALTH = auto()
+    """The instances of a service, as `CheckServiceNode`."""
+    CONNECT = auto()
+    """The proxies, native instances and terminating gateways of a service, as `CheckServiceNode`."""
+    CONFIG_ENTRIES = auto()
+    """One `ConfigEntry`, or all of a kind."""
+    SERVICE_LIST = auto()
+    """The names of the services that are neither proxies nor gateways, as strings."""
+
+
+class Subject(NamedTuple):
+    """One result of a topic. An empty `name` means all config entries of `kind`."""
+
+    topic: Topic
+    name: str = ""
+    kind: str = ""
+
+    @property
+    def is_health(self) -> bool:
+        return self.topic in {Topic.HEALTH, Topic.CONNECT}
+
+    def query(self, store: Store) -> Steps[QueryResult[dict[Hashable, Any]]]:
+        """Returns all rows by key, in the order of the ordinary query.
+
+        Keys keep the case of letters, so a row whose spelling changes is deleted and inserted.
+        """
+        rows: list[Any]
+        if self.is_health:
+            index, rows, watch = yield from store.catalog.check_service_nodes(
+                self.name, connect=self.topic is Topic.CONNECT
+            )
+            pairs = yield from map_rows(rows, lambda row: ((row.node.node, row.service.id), row))
+            return QueryResult(index, dict(pairs), watch)
+        if self.topic is Topic.SERVICE_LIST:
+            index, rows, watch = yield from store.catalog.typical_names()
+            return QueryResult(index, {name: name for name in rows}, watch)
+        if self.name:
+            index, entry, watch = store.config_entries.get(self.kind, self.name)
+            rows = [] if entry is None else [entry]
+        else:
+            index, rows, watch = store.config_entries.all(self.kind)
+        return QueryResult(index, {row.name: row for row in rows}, watch)
+
+    def visibility(self, authorizer: Authorizer) -> Callable[[Any], bool]:
+        """Returns the ACL check for one row."""
+        if self.topic is Topic.SERVICE_LIST:
+            return authorizer.service_read
+        if self.topic is Topic.CONFIG_ENTRIES:
+            return lambda entry: entry.can_read(authorizer)
+        if self.topic is Topic.CONNECT and not authorizer.service_read(self.name):
+            return lambda _row: False
+        return lambda row: (
+            authorizer.node_read(row.node.node) and sees_service(authorizer, row.service.service)
+        )
+
+    def hides_index(self, authorizer: Authorizer) -> bool:
+        """Returns True if the index would reveal that a hidden service exists, and when it changes."""
+        return self.is_health and not readable_services(authorizer)(self.name)

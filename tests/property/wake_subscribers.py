@@ -1,0 +1,74 @@
+"""Subscribes to every topic of the publisher, and compares the sum of the events with ordinary reads."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import closing, suppress
+from typing import Any
+
+from http_in_memory import HttpInMemory
+from wake_queries import FIELDS
+
+from proconsul.domain.config_entries.kinds import ENTRY_TYPES
+from proconsul.domain.errors import DomainError
+from proconsul.rpc import methods
+from proconsul.runtime.scope import TaskScope
+from proconsul.server.streaming.publisher import EventPublisher, SubscriptionResetError
+from proconsul.server.streaming.topics import Subject, Topic
+
+_NAMES = sorted({fields["service_name"] for fields in FIELDS[methods.HEALTH_SERVICE_NODES]})
+SUBJECTS = [
+    *(Subject(topic, name) for topic in (Topic.HEALTH, Topic.CONNECT) for name in _NAMES),
+    *(Subject(Topic.CONFIG_ENTRIES, "", kind) for kind in ENTRY_TYPES),
+    Subject(Topic.CONFIG_ENTRIES, "web", "service-defaults"),
+    Subject(Topic.SERVICE_LIST),
+]
+
+
+def _key(subject: Subject, row: Any) -> Any:
+    return (row.node.node, row.service.id) if subject.is_health else getattr(row, "name", row)
+
+
+class Subscribers:
+    def __init__(self, http: HttpInMemory, scope: TaskScope, token: str) -> None:
+        self._http, self._token = http, token
+        self.publisher = EventPublisher(http.context.store, http.tokens, lambda: True)
+        self._rows: dict[Subject, dict[Any, Any]] = {subject: {} for subject in SUBJECTS}
+        _ = scope.spawn("subscribers' tokens", self.publisher.watch_tokens())
+        for subject in SUBJECTS:
+            _ = scope.spawn("subscriber", self._follow(subject, self._rows[subject]))
+
+    async def _follow(self, subject: Subject, rows: dict[Any, Any]) -> None:
+        while True:
+            with (
+                suppress(SubscriptionResetError, DomainError),
+                closing(await self.publisher.subscribe(subject, self._token)) as subscription,
+            ):
+                while event := await subscription.next():
+                    for row in event.deletes:
+                        del rows[_key(subject, row)]
+                    rows.update({_key(subject, row): row for row in event.upserts})
+            rows.clear()
+            await asyncio.sleep(0.25)
+
+    async def _read(self, subject: Subject) -> list[Any]:
+        async def call(method: Any, **fields: Any) -> Any:
+            request = method.request(datacenter="dc1", token=self._token, **fields)
+            return await self._http.core.rpc(method, request)
+
+        if subject.is_health:
+            fields = {"service_name": subject.name, "connect": subject.topic is Topic.CONNECT}
+            return (await call(methods.HEALTH_SERVICE_NODES, **fields)).nodes or []
+        if subject.topic is Topic.CONFIG_ENTRIES:
+            entries = (await call(methods.CONFIG_ENTRY_LIST, kind=subject.kind)).entries or []
+            return [entry for entry in entries if subject.name in {"", entry.name.lower()}]
+        nodes = self._http.context.store.tables.services.values()
+        typical = {row.service for rows in nodes for row in rows.values() if not row.kind}
+        return list(typical & set((await call(methods.CATALOG_LIST_SERVICES)).services or ()))
+
+    async def check(self) -> None:
+        for subject, rows in self._rows.items():
+            expected = {}
+            with suppress(DomainError):
+                expected = {_key(subject, row): row for row in await self._read(subject)}
+            assert rows == expected, f"the subscriber is stale: {subject}"
