@@ -116,7 +116,7 @@ screenshots: setup peers
 	$(BIN)/python tests/e2e/console_screenshots.py
 
 bench: setup peers
-	$(BIN)/python -m bench.table $(ARGS)
+	$(BIN)/python -m bench.table $(if $(CONSUL),--current $(CONSUL)) $(ARGS)
 
 hold: setup peers
 	$(BIN)/python -m bench.hold $(ARGS)

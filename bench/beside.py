@@ -23,8 +23,11 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain, cycle, islice, permutations
 from pathlib import Path
+from typing import TypeVar
 
+T = TypeVar("T")
 ROOT = Path(__file__).parents[1]
 PORT = 8500
 START_S = 60.0
@@ -43,6 +46,13 @@ class Program:
     command: tuple[str, ...]
     source: str = ""
     """PYTHONPATH, for one of ours."""
+
+    def title(self) -> str:
+        """Returns its name for a table, which for Consul includes the version."""
+        if self.source:
+            return "proconsul" if self.name == "ours" else self.name
+        output = subprocess.check_output([*self.command, "version"], text=True)
+        return "Consul " + re.findall(r"\d+\.\d+\.\d+", output)[0]
 
     def agent(self, directory: Path, host: str, config: Mapping[str, object]) -> list[str]:
         """The command that runs an agent."""
@@ -65,6 +75,11 @@ class Running:
         clock_id = ~self.pid << 3 | 2  # as clock_getcpuclockid(3) computes it on Linux
         return time.clock_gettime(clock_id)
 
+    def memory_mib(self) -> float:
+        """Returns its resident memory."""
+        status = Path(f"/proc/{self.pid}/status").read_text()
+        return int(status.split("VmRSS:")[1].split()[0]) / 1024
+
 
 Load = Callable[[str, Running], float]
 """Loads the agent of the program of that name; requests a second."""
@@ -79,6 +94,8 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     """Adds what `programs` takes."""
     default = os.environ.get("PROCONSUL_CONSUL_BIN", str(ROOT / ".peers/root/usr/bin/consul"))
     parser.add_argument("--consul", default=default)
+    parser.add_argument("--current", help="the path of a later Consul, to compare with as well")
+    parser.add_argument("--alone", action="store_true", help="leave Consul out")
     parser.add_argument("--base", type=Path, help="another work tree of ours, to compare with")
     parser.add_argument("--seconds", type=int, default=2, help="of one turn")
     parser.add_argument("--rounds", type=int, default=5)
@@ -89,7 +106,16 @@ def programs(options: argparse.Namespace) -> list[Program]:
     found = [ours("ours", ROOT)]
     if options.base:
         found.append(ours("base", options.base.resolve()))
-    return [*found, Program("consul", (options.consul,))]
+    others = {} if options.alone else {"consul": options.consul, "current": options.current}
+    return [*found, *(Program(name, (path,)) for name, path in others.items() if path)]
+
+
+def turns(running: Mapping[str, T], rounds: int) -> list[tuple[str, T]]:
+    """Returns each item once for each round.
+
+    The order changes, because a program may still be busy with its last load when the next one begins.
+    """
+    return [*chain.from_iterable(islice(cycle(permutations(running.items())), rounds))]
 
 
 @contextmanager

@@ -16,7 +16,7 @@ _WIDTH, _HEIGHT, _GAP = 228, 160, 10
 """Of one panel, in pixels."""
 _LEFT, _RIGHT, _TOP, _BOTTOM = 32, 192, 40, 116
 """The area of the points within a panel."""
-_INK, _GREY, _BLUE, _RED = "#1f2328", "#6e7781", "#0969da", "#cf222e"
+INK, GREY, BLUE, RED = "#1f2328", "#6e7781", "#0969da", "#cf222e"
 _LEGEND = (
     "Both axes are logarithmic, and lower is better. The dashed line shows linear growth. "
     "A figure that ends clearly steeper is red."
@@ -31,19 +31,26 @@ def svg(series: Sequence[Series]) -> str:
     width = 2 * _MARGIN + len(columns) * (_WIDTH + _GAP) - _GAP
     height = _HEADER + max(map(len, columns.values())) * (_HEIGHT + _GAP) - _GAP + _MARGIN
     parts = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" '
-        f'viewBox="0 0 {width} {height}" font-family="sans-serif">',
-        f'<rect width="{width}" height="{height}" fill="white"/>',
-        _text(_MARGIN, 30, "How costs grow with size", 20, _INK),
-        _text(_MARGIN, 52, _LEGEND, 13, _GREY),
+        svg_text(_MARGIN, 30, "How costs grow with size", 20, INK),
+        svg_text(_MARGIN, 52, _LEGEND, 13, GREY),
     ]
     for column, (dimension, figures) in enumerate(columns.items()):
         x = _MARGIN + column * (_WIDTH + _GAP)
-        parts.append(_text(x, _HEADER - 10, dimension.capitalize(), 16, _INK))
+        parts.append(svg_text(x, _HEADER - 10, dimension.capitalize(), 16, INK))
         for row, figure in enumerate(figures):
             y = _HEADER + row * (_HEIGHT + _GAP)
             parts += [f'<g transform="translate({x},{y})">', *_panel(figure), "</g>"]
-    return "\n".join([*parts, "</svg>\n"])
+    return svg_document(width, height, parts)
+
+
+def svg_document(width: int, height: int, parts: Sequence[str]) -> str:
+    """Returns the elements on a white page of that size in pixels."""
+    opening = (
+        f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" '
+        f'viewBox="0 0 {width} {height}" font-family="sans-serif">'
+    )
+    page = f'<rect width="{width}" height="{height}" fill="white"/>'
+    return "\n".join([opening, page, *parts, "</svg>\n"])
 
 
 def _panel(figure: Series) -> Iterator[str]:
@@ -57,22 +64,22 @@ def _panel(figure: Series) -> Iterator[str]:
         return round(x, 1), round(y, 1)
 
     points = list(map(place, sizes, values))
-    colour = _RED if figure.bends else _BLUE
+    colour = RED if figure.bends else BLUE
     yield f'<rect width="{_WIDTH}" height="{_HEIGHT}" rx="4" fill="#f6f8fa"/>'
-    yield _text(10, 20, figure.label, 13, _INK)
-    yield _line([points[0], place(sizes[-1], linear_end)], _GREY, 'stroke-dasharray="3 4"')
-    yield _line(points, colour, 'stroke-width="2"')
+    yield svg_text(10, 20, figure.label, 13, INK)
+    yield svg_line([points[0], place(sizes[-1], linear_end)], GREY, 'stroke-dasharray="3 4"')
+    yield svg_line(points, colour, 'stroke-width="2"')
     for (x, y), size, value in zip(points, sizes, values, strict=True):
         yield f'<circle cx="{x}" cy="{y}" r="3" fill="{colour}"/>'
-        yield _text(x + 4, y + 17, rounded(value), 12, colour, "middle")
-        yield _text(x, _HEIGHT - 10, f"{size:,}", 11, _GREY, "middle")
+        yield svg_text(x + 4, y + 17, rounded(value), 12, colour, "middle")
+        yield svg_text(x, _HEIGHT - 10, f"{size:,}", 11, GREY, "middle")
 
 
-def _line(points: Sequence[tuple[float, float]], colour: str, attributes: str) -> str:
+def svg_line(points: Sequence[tuple[float, float]], colour: str, attributes: str) -> str:
     path = " ".join(f"{x},{y}" for x, y in points)
     return f'<polyline points="{path}" fill="none" stroke="{colour}" {attributes}/>'
 
 
-def _text(x: float, y: float, text: str, size: int, colour: str, anchor: str = "start") -> str:
+def svg_text(x: float, y: float, text: str, size: int, colour: str, anchor: str = "start") -> str:
     style = f'font-size="{size}" fill="{colour}" text-anchor="{anchor}"'
     return f'<text x="{x:g}" y="{y:g}" {style}>{escape(text)}</text>'

@@ -1,9 +1,9 @@
 """Everything in docs/performance.md, measured in turns with real Consul 1.8.7.
 
-    make bench [ARGS="--parts servers --only 'KV PUT' --base DIRECTORY"]
+    make bench [CONSUL=path] [ARGS="--parts production --only 'KV PUT' --base DIRECTORY"]
 
-A complete run rewrites the tables and the plot of that page. A partial run only prints. It needs `wrk`,
-and root for the part `federation`.
+Each part that runs in full rewrites its table and its plot.
+It needs `wrk`, and root for the part `federation`.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
-from itertools import chain, cycle, islice, permutations
+from pathlib import Path
 
 from bench import beside, dns, federation, start
 from bench.scale import clients, growth, plot
-from bench.table import loads
+from bench.table import chart, loads, production
 from bench.table.figures import Row, markdown
 from bench.table.quorum import quorum
 
@@ -32,6 +32,7 @@ from proconsul.testing.datacenters.world import World
 
 PAGE = beside.ROOT / "docs/performance.md"
 PLOT = beside.ROOT / "docs/performance.svg"
+CHART = beside.ROOT / "docs/beside-consul.svg"
 SETTLE_S, IDLE_S = 5.0, 10.0
 
 
@@ -39,12 +40,10 @@ def server_rows(options: argparse.Namespace) -> Iterator[Row]:
     """Measures three servers of each program under all loads, and then their memory."""
     with ExitStack() as stack:
         quorums = {
-            program.name: stack.enter_context(quorum(program, f"127.58.{number}"))
+            program.name: stack.enter_context(quorum(program, f"{options.network}.{number}"))
             for number, program in enumerate(beside.programs(options), 1)
         }
-        # The order changes, because a program may still be busy with its last load when the next one begins.
-        orders = islice(cycle(permutations(quorums.items())), options.rounds)
-        turns = [*chain.from_iterable(orders)]
+        turns = beside.turns(quorums, options.rounds)
         for load in loads.LOADS:
             if re.search(options.only, load.work):
                 row = Row(f"{load.work}, 1/s", load.goal)
@@ -63,12 +62,12 @@ def server_rows(options: argparse.Namespace) -> Iterator[Row]:
                     row.add(name, dns.measure(servers.leader(), question, options.seconds))
                 yield row
         for what, path in loads.WATCHED.items():
-            row = Row(f"a write wakes 1,000 queries for {what}, ms", 0.3, less_is_better=True)
+            row = Row(f"a write wakes 1,000 queries for {what}, ms", 1 / 0.3, less_is_better=True)
             if re.search(options.only, row.work):
                 for name, servers in turns:
                     row.add(name, loads.wake_ms(servers, path))
                 yield row
-        row = Row("memory of the three servers after that, MiB", 0.5, less_is_better=True)
+        row = Row("memory of the three servers after that, MiB", 2, less_is_better=True)
         for name, servers in quorums.items():
             row.add(name, servers.memory_mib())
         yield row
@@ -84,7 +83,7 @@ def idle_rows(options: argparse.Namespace) -> Iterator[Row]:
         quorums = {}
         for number, program in enumerate(beside.programs(options), 1):
             began = time.perf_counter()
-            empty = quorum(program, f"127.58.{number}", filled=False)
+            empty = quorum(program, f"{options.network}.{number}", filled=False)
             quorums[program.name] = stack.enter_context(empty)
             started.add(program.name, time.perf_counter() - began)
         time.sleep(SETTLE_S)
@@ -99,7 +98,7 @@ def idle_rows(options: argparse.Namespace) -> Iterator[Row]:
 
 def start_rows(options: argparse.Namespace) -> Iterator[Row]:
     """Measures the time from exec to the first response of a dev agent."""
-    row = Row("start of a dev agent, ms", 2, less_is_better=True)
+    row = Row("start of a dev agent, ms", 0.5, less_is_better=True)
     for program in beside.programs(options):
         start.agent(program)  # fills the caches of files and compiled modules
     for program in beside.programs(options) * options.rounds * 3:
@@ -135,6 +134,7 @@ def client_rows(options: argparse.Namespace) -> Iterator[Row]:
 
 
 COMPARISONS = {
+    "production": production.rows,
     "servers": server_rows,
     "idle": idle_rows,
     "start": start_rows,
@@ -151,32 +151,42 @@ def rewrite(section: str, text: str) -> None:
     PAGE.write_text(f"{before}{opening}{text.strip()}\n{closing}{after}")
 
 
+def measure(part: str, options: argparse.Namespace) -> tuple[str, dict[Path, str]]:
+    """Runs one part. Returns its table, and its plots by their path."""
+    if part == "growth":
+        series = growth.measure()
+        return growth.markdown(series), {PLOT: plot.svg(series)}
+    titles = {program.name: program.title() for program in beside.programs(options)}
+    rows = []
+    for row in COMPARISONS[part](options):
+        print(f"{row.work}: {row.cells('ours')[0]}", file=sys.stderr)
+        rows.append(row)
+    return markdown(rows, titles), {CHART: chart.svg(rows, titles)} if part == "production" else {}
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     beside.arguments(parser)
     parser.set_defaults(rounds=3)
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS)
-    parser.add_argument("--only", default="", help="a regular expression for the rows of servers")
+    parser.add_argument("--only", default="", help="a regular expression for the rows")
+    parser.add_argument("--warm-up", type=int, default=4, help="seconds, in the part `production`")
+    parser.add_argument("--network", default="127.58", help="the first half of all addresses")
     options = parser.parse_args()
-    if "servers" in options.parts and not shutil.which("wrk"):
+    if {"production", "servers"} & {*options.parts} and not shutil.which("wrk"):
         raise SystemExit("bench: wrk is missing; as root, run: apt-get install wrk")
     if "federation" in options.parts and (reason := netns.why_not()):
         raise SystemExit(f"bench: {reason}; run it as root, or leave `federation` out of --parts")
     files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    rows = []
-    for part, measure in COMPARISONS.items():
-        for row in measure(options) if part in options.parts else ():
-            print(f"{row.work}: {row.ratio('consul'):.2f}", file=sys.stderr)
-            rows.append(row)
-    print(markdown(rows))
-    if "growth" in options.parts:
-        series = growth.measure()
-        print(growth.markdown(series))
-        if options.parts == PARTS and not options.only and not options.base:
-            rewrite("comparison", markdown(rows))
-            rewrite("growth", growth.markdown(series))
-            PLOT.write_text(plot.svg(series))
+    is_full = options.rounds >= 3 and not (options.only or options.base or options.alone)
+    for part in options.parts:
+        table, plots = measure(part, options)
+        print(table, flush=True)
+        if is_full:
+            rewrite(part, table)
+            for path, svg in plots.items():
+                path.write_text(svg)
 
 
 if __name__ == "__main__":

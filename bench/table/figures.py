@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import statistics
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 
@@ -14,7 +14,7 @@ class Row:
     work: str
     """What was done. It ends with the unit."""
     goal: float | None = None
-    """The ratio to Consul that we aim for."""
+    """The ratio to Consul 1.8 that we aim for."""
     less_is_better: bool = False
     rounds: dict[str, list[float]] = field(default_factory=dict)
     """By the name of the program. All lists have the same length once a round is over."""
@@ -24,29 +24,30 @@ class Row:
         self.rounds.setdefault(program, []).append(value)
 
     def ratio(self, other: str) -> float:
-        """Returns the median over the rounds of our figure divided by that of `other`."""
+        """Returns how many times better we are than `other`, as the median over the rounds."""
         pairs = zip(self.rounds["ours"], self.rounds[other], strict=True)
-        return statistics.median(ours / theirs for ours, theirs in pairs)
+        return statistics.median(b / a if self.less_is_better else a / b for a, b in pairs)
+
+    def cells(self, program: str) -> list[str]:
+        """Returns the program's median and our ratio to it, or blanks if it was not measured."""
+        if program not in self.rounds:
+            return ["", ""]
+        return [_number(statistics.median(self.rounds[program])), _number(self.ratio(program))]
 
     def verdict(self) -> str:
-        """Says which direction is better, and whether the goal is reached."""
-        if self.goal is None:
-            return "less is better" if self.less_is_better else "more is better"
-        ratio = self.ratio("consul")
-        is_met = ratio <= self.goal if self.less_is_better else ratio >= self.goal
-        bound = "at most" if self.less_is_better else "at least"
-        return f"{bound} {self.goal:g}: {'met' if is_met else '**missed**'}"
+        """Says whether the goal is reached."""
+        if self.goal is None or "consul" not in self.rounds:
+            return ""
+        return f"{self.goal:.3g}: {'met' if self.ratio('consul') >= self.goal else '**missed**'}"
 
 
-def markdown(rows: Sequence[Row]) -> str:
-    """Returns the rows as a table whose columns line up in a terminal, too."""
-    has_base = any("base" in row.rounds for row in rows)
-    lines = [["Work", "proconsul", "Consul", "Ratio", "Goal", *["Ratio to base"] * has_base]]
+def markdown(rows: Sequence[Row], titles: Mapping[str, str]) -> str:
+    """Returns a table whose columns line up in a terminal, too. `titles` is by the name of the program."""
+    ours, *others = titles
+    lines = [["Work", titles[ours], *(c for n in others for c in (titles[n], "Ratio")), "Goal"]]
     for row in rows:
-        medians = (_number(statistics.median(row.rounds[name])) for name in ("ours", "consul"))
-        to_base = _number(row.ratio("base")) if "base" in row.rounds else ""
-        ratio = _number(row.ratio("consul"))
-        lines.append([row.work, *medians, ratio, row.verdict(), *[to_base] * has_base])
+        compared = (cell for name in others for cell in row.cells(name))
+        lines.append([row.work, row.cells(ours)[0], *compared, row.verdict()])
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     lines.insert(1, ["-" * width for width in widths])
     return "\n".join(f"| {' | '.join(map(str.ljust, line, widths))} |" for line in lines)

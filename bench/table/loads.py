@@ -64,30 +64,38 @@ class Load:
     def run(self, servers: Quorum, seconds: int) -> tuple[float, float]:
         """Returns requests a second and their p99 in ms. Raises SystemExit unless all succeed."""
         host = servers.follower() if self.at_follower else servers.leader()
-        with tempfile.NamedTemporaryFile("w", suffix=".lua") as script:
-            script.write(self.script)
-            script.flush()
-            url = f"http://{host}:{beside.PORT}{self.path}"
-            return beside.rate_and_p99_ms(url, seconds, self.connections, script=script.name)
+        return run_script(host, self.path, self.script, seconds, self.connections)
+
+
+def run_script(
+    host: str, path: str, lua: str, seconds: int, connections: int, *, token: str = ""
+) -> tuple[float, float]:
+    """Runs wrk with a script. Returns requests a second and their p99 in ms."""
+    with tempfile.NamedTemporaryFile("w", suffix=".lua") as script:
+        script.write(lua)
+        script.flush()
+        url = f"http://{host}:{beside.PORT}{path}"
+        return beside.rate_and_p99_ms(url, seconds, connections, token=token, script=script.name)
 
 
 HEALTH = "/v1/health/service/web"
 LOADS = (
-    Load("KV GET, 1 connection", 2, connections=1),
-    Load("KV GET", 3, shows_p99=True),
-    Load("KV GET at a follower", 1.2, at_follower=True),
-    Load("KV GET at a follower, `stale`", 3, "/v1/kv/k0?stale", at_follower=True),
-    Load("KV GET at a follower, `consistent`", 1.2, "/v1/kv/k0?consistent", at_follower=True),
-    Load("KV GET of 10,000 keys", 2, script=MANY_KEYS % (0, KEYS), warm_up_s=5),
-    Load("KV GET of 10,000 keys with 5% writes", 1.5, script=MANY_KEYS % (20, KEYS)),
-    Load("KV GET of 10,000 keys at a follower", None, script=MANY_KEYS % (0, KEYS), at_follower=True),
-    Load("health of 10 instances", 3, f"{HEALTH}10"),
-    Load("health of 200 instances", 40, f"{HEALTH}200", shows_p99=True),
-    Load("health of 1,000 instances", 100, f"{HEALTH}1000"),
-    Load("health of 200 at a follower, `passing`, `stale`", 40, f"{HEALTH}200?passing&stale",
+    Load("KV GET, 1 connection (cached)", 2, connections=1),
+    Load("KV GET (cached)", 3, shows_p99=True),
+    Load("KV GET at a follower (revalidated)", 1.2, at_follower=True),
+    Load("KV GET at a follower, `stale` (cached)", 3, "/v1/kv/k0?stale", at_follower=True),
+    Load("KV GET at a follower, `consistent` (revalidated)", 1.2, "/v1/kv/k0?consistent", at_follower=True),
+    Load("KV GET of 10,000 keys (cached)", 2, script=MANY_KEYS % (0, KEYS), warm_up_s=5),
+    Load("KV GET of 10,000 keys with 5% writes (cached)", 1.5, script=MANY_KEYS % (20, KEYS)),
+    Load("KV GET of 10,000 keys at a follower (revalidated)", None, script=MANY_KEYS % (0, KEYS),
          at_follower=True),
-    Load("list of services", 5, "/v1/catalog/services", shows_p99=True),
-    Load("list of 1,000 nodes", 5, "/v1/catalog/nodes"),
+    Load("health of 10 instances (cached)", 3, f"{HEALTH}10"),
+    Load("health of 200 instances (cached)", 40, f"{HEALTH}200", shows_p99=True),
+    Load("health of 1,000 instances (cached)", 100, f"{HEALTH}1000"),
+    Load("health of 200 at a follower, `passing`, `stale` (cached)", 40, f"{HEALTH}200?passing&stale",
+         at_follower=True),
+    Load("list of services (cached)", 5, "/v1/catalog/services", shows_p99=True),
+    Load("list of 1,000 nodes (cached)", 5, "/v1/catalog/nodes"),
     Load("KV PUT, 1 connection", 1.3, connections=1, script=PUT),
     Load("KV PUT", 2, script=PUT, shows_p99=True),
     Load("KV PUT, 128 connections", 2, connections=128, script=PUT),
@@ -98,8 +106,8 @@ LOADS = (
 
 
 DNS_QUESTIONS = {
-    "A of 10 instances": ("web10.service.consul", "A", 0),
-    "SRV of 200 instances": ("web200.service.consul", "SRV", 0),
+    "A of 10 instances (cached)": ("web10.service.consul", "A", 0),
+    "SRV of 200 instances (cached)": ("web200.service.consul", "SRV", 0),
 }
 WATCHED = {"a key": "/v1/kv/x", "10 instances": f"{HEALTH}10"}
 

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 
 from bench import beside
 
@@ -39,8 +38,7 @@ class Quorum:
 
     def memory_mib(self) -> float:
         """Returns the resident memory of all servers together."""
-        texts = (Path(f"/proc/{member.pid}/status").read_text() for member in self.members)
-        return sum(int(text.split("VmRSS:")[1].split()[0]) for text in texts) / 1024
+        return sum(member.memory_mib() for member in self.members)
 
 
 @contextmanager
@@ -63,19 +61,30 @@ def register(host: str, service: str, number: int, port: int = 80) -> None:
                 "Meta": {"version": "1.2.3"}}  # fmt: skip
     check = {"CheckID": service, "ServiceID": service, "Name": service, "Status": "passing"}
     node = {"Node": f"n{number}", "Address": f"10.1.{number >> 8}.{number & 255}"}
-    _put(host, "/v1/catalog/register", {**node, "Service": instance, "Check": check})
+    put(host, "/v1/catalog/register", {**node, "Service": instance, "Check": check})
+
+
+def transact(host: str, operations: Sequence[object]) -> None:
+    """Writes any number of operations, in transactions of the permitted size."""
+    for start in range(0, len(operations), TRANSACTION_OPERATIONS_MAX):
+        put(host, "/v1/txn", operations[start : start + TRANSACTION_OPERATIONS_MAX])
+
+
+def fill_keys(host: str) -> None:
+    """Writes KEYS keys, named `k0` and so on."""
+    rows = ({"Verb": "set", "Key": f"k{n}", "Value": "dmFsdWUh" * 5} for n in range(KEYS))
+    transact(host, [{"KV": row} for row in rows])
 
 
 def _fill(host: str) -> None:
-    writes = [{"KV": {"Verb": "set", "Key": f"k{n}", "Value": "dmFsdWUh" * 5}} for n in range(KEYS)]
-    for start in range(0, KEYS, TRANSACTION_OPERATIONS_MAX):
-        _put(host, "/v1/txn", writes[start : start + TRANSACTION_OPERATIONS_MAX])
+    fill_keys(host)
     for size in SERVICE_SIZES:
         for number in range(size):
             register(host, f"web{size}", number)
 
 
-def _put(host: str, path: str, body: object) -> None:
-    status, response = beside.request(host, "PUT", path, body)
+def put(host: str, path: str, body: object) -> None:
+    """Sends a write with the management token. Raises SystemExit if it fails."""
+    status, response = beside.request(host, "PUT", path, body, token=beside.MASTER)
     if status != 200:
         raise SystemExit(f"PUT {path} at {host}: {status} {response!r}")
