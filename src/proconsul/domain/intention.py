@@ -16,10 +16,12 @@ from msgspec.structs import replace
 from proconsul.domain import intention_permissions
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import NIL, GoStruct, Int64, Uint64, bytes_of, raw_bytes
+from proconsul.domain.catalog import ServiceName
 from proconsul.domain.config_entries.entry import META_VALUE_LENGTH_MAX, meta_problems
 from proconsul.domain.config_entries.kinds import (
     JWTProviderConfigEntry,
     ServiceIntentionsConfigEntry,
+    SourceIntention,
 )
 from proconsul.domain.definitions import multierror
 from proconsul.domain.errors import DomainError
@@ -33,6 +35,11 @@ from proconsul.wire.gotime import ZERO_TIME_NS, decode_time, encode_time
 ALLOW, DENY = intention_permissions.ALLOW, intention_permissions.DENY
 SOURCE_CONSUL = intention_permissions.SOURCE_CONSUL
 CREATE, UPDATE, DELETE = "create", "update", "delete"
+UPSERT, DELETE_ALL = "upsert", "delete-all"
+"""Since Consul 1.9. The first names an intention by its services. The second ends the migration."""
+FORMAT_KEY, FORMAT_ENTRIES = "intention-format", "config-entry"
+"""The row of system metadata that marks a datacenter as migrated: all its intentions are in entries."""
+ORIGIN_ENTRIES = "config"
 MATCH_SOURCE, MATCH_DESTINATION = "source", "destination"
 WILDCARD = "*"
 DEFAULT_NAMESPACE = "default"
@@ -44,6 +51,7 @@ LATER_FIELDS = (
     "jwt",
 )
 """Fields with which later versions of Consul narrow an intention. We read them, but never write them."""
+_ANY_SPELLING = "any spelling of the destination"
 _ZERO_TIME = raw_bytes(encode_time(ZERO_TIME_NS))
 
 
@@ -147,6 +155,8 @@ class IndexedIntentions(QueryMeta, frozen=True, gc=False):
     intentions: list[Intention] | None = None
     entries: list[ServiceIntentionsConfigEntry] | UnsetType = UNSET
     """Set if the request asks for `stored_intentions`. Their sources are then not in `intentions`."""
+    data_origin: str | UnsetType = UNSET
+    """`ORIGIN_ENTRIES` if the datacenter is migrated."""
 
 
 class IndexedIntentionMatches(QueryMeta, frozen=True, gc=False):
@@ -160,10 +170,20 @@ class IndexedIntentionMatches(QueryMeta, frozen=True, gc=False):
     read have only their name. Consul does not have this field."""
 
 
+class IntentionMutation(GoStruct, frozen=True, gc=False):
+    """A change of one source of an entry, as leaders of Consul 1.9 and later write it to the log."""
+
+    id: str = ""
+    destination: ServiceName = ServiceName()
+    source: ServiceName = ServiceName()
+    value: SourceIntention | None = None
+
+
 class IntentionRequest(WriteRequest, frozen=True, gc=False):
     datacenter: str = ""
     op: str = ""
     intention: Intention | None = None
+    mutation: IntentionMutation | UnsetType | None = UNSET
 
 
 class IntentionQueryCheckResponse(GoStruct, frozen=True, gc=False):
@@ -276,7 +296,8 @@ class Ranked:
 
     __slots__ = ("_places", "all", "by_id")
 
-    def __init__(self, intentions: Iterable[Intention] = ()) -> None:
+    def __init__(self, intentions: Iterable[Intention] = (), *, is_migrated: bool = False) -> None:
+        """Once migrated, all spellings of a destination share one entry, whose denials apply to them all."""
         self.all = sorted(intentions, key=_rank)
         """In the order of Consul's `IntentionPrecedenceSorter`."""
         self.by_id = {intention.id: intention for intention in self.all}
@@ -288,13 +309,23 @@ class Ranked:
                 (MATCH_DESTINATION, intention.destination_namespace, intention.destination_name),
             ):
                 self._places.setdefault(key, []).append(place)
+            if is_migrated and intention.action == DENY and not intention.permissions:
+                key = (
+                    _ANY_SPELLING,
+                    intention.destination_namespace,
+                    go_lower(intention.destination_name),
+                )
+                self._places.setdefault(key, []).append(place)
 
     def matching(self, side: str, entry: IntentionMatchEntry) -> list[Intention]:
         """Returns the intentions that match a name as source or destination."""
         wanted = {(WILDCARD, WILDCARD)}
         if entry.namespace != WILDCARD:
             wanted |= {(entry.namespace, WILDCARD), (entry.namespace, entry.name)}
-        places = [place for names in wanted for place in self._places.get((side, *names), ())]
+        keys = [(side, *names) for names in wanted]
+        if side == MATCH_DESTINATION:
+            keys.append((_ANY_SPELLING, entry.namespace, go_lower(entry.name)))
+        places = {place for key in keys for place in self._places.get(key, ())}
         return [self.all[place] for place in sorted(places)]
 
 

@@ -13,6 +13,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.domain import intention as ixn
+from proconsul.domain.base import is_nil
 from proconsul.domain.config_entries.kinds import ServiceIntentionsConfigEntry, SourceIntention
 from proconsul.domain.intention import Intention
 from proconsul.domain.intention_permissions import EVERY_REQUEST, IntentionJWTRequirement
@@ -29,7 +30,7 @@ def source_id(source: str, destination: str) -> str:
 def intention_of(entry: ServiceIntentionsConfigEntry, source: SourceIntention) -> Intention:
     """Returns a source as an intention. With permissions its action is `deny`, for readers that skip them."""
     intention = Intention(
-        id=source_id(source.name, entry.name),
+        id=source.legacy_id or source_id(source.name, entry.name),
         description=source.description,
         source_name=source.name,
         destination_name=entry.name,
@@ -46,6 +47,9 @@ def intention_of(entry: ServiceIntentionsConfigEntry, source: SourceIntention) -
         source_partition=source.partition or UNSET,
         destination_partition=entry.partition or UNSET,
     )
+    created, updated = source.raw_legacy_create_time, source.raw_legacy_update_time
+    if not (is_nil(created) or is_nil(updated)):
+        intention = replace(intention, raw_created_at=created, raw_updated_at=updated)
     if intention.unsupported_condition:
         intention = replace(intention, action=ixn.DENY, permissions=UNSET)
     if entry.jwt and entry.jwt.providers:
@@ -88,8 +92,9 @@ def merged(rows: Iterable[Intention], sources: list[Intention]) -> list[Intentio
         ixn.with_hash(_requiring(row, jwt)) if (jwt := required.get(row.destination_name)) else row
         for row in rows
     )
-    by_sides = {row.sides: row for row in (*rows, *sources) if not row.is_foreign}
-    return list(by_sides.values())
+    sources = [source for source in sources if not source.is_foreign]
+    hidden = {source.sides for source in sources}
+    return [*(row for row in rows if not row.is_foreign and row.sides not in hidden), *sources]
 
 
 def as_rows(
@@ -97,7 +102,9 @@ def as_rows(
 ) -> list[Intention]:
     """Returns both forms as rows that Consul 1.8 can store. Sources with permissions become denials."""
     sources = [source for entry in entries for source in intentions_of(entry)]
+    # Consul's entries may spell a source in two ways, but only one row can be stored. A denial wins.
+    ordered = sorted(merged(rows, sources), key=lambda row: row.action == ixn.DENY)
     return [
         replace(row, permissions=UNSET, jwt=UNSET) if row.action == ixn.DENY else row
-        for row in merged(rows, sources)
+        for row in {row.sides: row for row in ordered}.values()
     ]

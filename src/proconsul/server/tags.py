@@ -9,6 +9,7 @@ RAFT_PROTOCOL = 3
 
 
 FEDERATION_STATES_FLAG = "ft_fs"
+INTENTION_ENTRIES_FLAG = "ft_si"
 
 
 def server_tags(config: ServerConfig, *, wan: bool) -> dict[str, str]:
@@ -19,6 +20,7 @@ def server_tags(config: ServerConfig, *, wan: bool) -> dict[str, str]:
         "raft_vsn": str(RAFT_PROTOCOL),
         "port": str(config.rpc_advertise[1]),
         FEDERATION_STATES_FLAG: "1",
+        INTENTION_ENTRIES_FLAG: "1",
     }
     if not wan and config.wan is not None:
         tags["wan_join_port"] = str(config.wan.memberlist.advertise[1])

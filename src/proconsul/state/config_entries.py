@@ -15,9 +15,10 @@ from proconsul.domain.base import decode
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.messages import open_request, snapshot_record
 from proconsul.domain.decoding import decode_large
+from proconsul.domain.intention_mutation import written_over
 from proconsul.domain.messages import MessageType
 from proconsul.domain.unknown_fields import Unknown, decode_whole, encode_whole
-from proconsul.state import config_graph, gateways
+from proconsul.state import config_graph, gateways, intention_graph
 from proconsul.state.errors import StateError
 from proconsul.state.keys import require_key
 from proconsul.state.tables import CONFIG_ENTRIES, INTENTION_ENTRIES, Tables, entry_key
@@ -58,7 +59,12 @@ def apply(tx: Transaction, body: bytes) -> bool | None:
 def _write(
     tx: Transaction, existing: c.ConfigEntry | None, entry: c.ConfigEntry, unknown: Unknown
 ) -> None:
+    if isinstance(entry, c.ServiceIntentionsConfigEntry) and isinstance(existing, type(entry)):
+        entry, lost_id = written_over(entry, existing)
+        if lost_id:
+            raise StateError(f"a source of {go_quote(entry.name)} cannot get another LegacyID")
     config_graph.check(tx.t, entry.KIND, entry.name, entry)
+    intention_graph.check(tx.t, entry.KIND, entry.name, entry)
     require_key(entry.name, "config entry")
     gateways.entry_written(tx, existing, entry, tx.index)
     created = tx.index if existing is None else existing.create_index
@@ -68,6 +74,7 @@ def _write(
 
 def _delete(tx: Transaction, kind: str, name: str) -> None:
     config_graph.check(tx.t, kind, name, None)
+    intention_graph.check(tx.t, kind, name, None)
     gateways.entry_deleted(tx, kind, name)
     _clear(tx, entry_key(kind, name))
     tx.remove(tx.t.config_entries, entry_key(kind, name))
@@ -81,6 +88,8 @@ def _note_change(tx: Transaction, kind: str) -> None:
     ):
         tx.bump(index)
         tx.touch(index)
+    if tx.t.intentions_migrated:
+        tx.bump(CONFIG_ENTRIES)  # as in Consul, but without waking the discovery chains
 
 
 def _index_of(kind: str) -> str:
@@ -185,5 +194,6 @@ class ConfigEntryQueries:
         return cast("QueryResult[E | None]", self.get(type_.KIND, name))
 
     def _result(self, kind: str, value: T) -> QueryResult[T]:
-        index = max(self._tables().max_index(_index_of(kind)), 1)
+        t = self._tables()
+        index = max(t.max_index(CONFIG_ENTRIES if t.intentions_migrated else _index_of(kind)), 1)
         return QueryResult(index, value, Watch(self._watches, (_index_of(kind),)))

@@ -45,14 +45,14 @@ def check(tables: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) 
     chains = {}
     for service in sorted(services, key=lambda other: (other != name, other)):
         try:
-            chains[service] = compiled(service, _as_consul_loads(service, entries))
+            chains[service] = compiled(service, as_consul_loads(service, entries))
         except ChainError as error:
             raise StateError(str(error)) from error
     for gateway in gateways:
         _check_listeners(gateway, chains, is_proposed=kind == c.INGRESS_GATEWAY)
 
 
-def _as_consul_loads(service: str, entries: ChainEntries) -> ChainEntries:
+def as_consul_loads(service: str, entries: ChainEntries) -> ChainEntries:
     """Hides a service's splitter and resolver if its router spells the name differently, as Consul does."""
     router = entries.router(service)
     if router is None or router.name == service or service in router.related_services():

@@ -8,14 +8,24 @@ from typing import NamedTuple, TypeVar, cast
 from msgspec.structs import replace
 
 from proconsul.domain import intention as ixn
-from proconsul.domain.config_entries.kinds import SERVICE_INTENTIONS, ServiceIntentionsConfigEntry
+from proconsul.domain.config_entries.kinds import (
+    DELETE,
+    SERVICE_INTENTIONS,
+    UPSERT,
+    ServiceIntentionsConfigEntry,
+)
+from proconsul.domain.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.decoding import decode_large
 from proconsul.domain.intention import Intention, Ranked
 from proconsul.domain.intention_entries import intention_of, intentions_of, merged
+from proconsul.domain.intention_mutation import mutated
+from proconsul.domain.system_metadata import SystemMetadataEntry
 from proconsul.domain.unknown_fields import Unknown, decode_whole
+from proconsul.state import config_entries
 from proconsul.state.errors import StateError
 from proconsul.state.keys import require_uuid, uuid_key
-from proconsul.state.table import INTENTIONS
-from proconsul.state.tables import INTENTION_ENTRIES, Tables, entry_key
+from proconsul.state.table import INTENTIONS, METADATA
+from proconsul.state.tables import CONFIG_ENTRIES, INTENTION_ENTRIES, Tables, entry_key
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
@@ -27,7 +37,52 @@ _INDEXES = (INTENTIONS.index, INTENTION_ENTRIES)
 
 
 def apply(tx: Transaction, body: bytes) -> None:
-    """Creates, updates or deletes an intention. `body` is a command, or an operation of a transaction."""
+    """Applies a command for intentions. Raises `StateError` if it is for the other form."""
+    request = decode_large(body, ixn.IntentionRequest)
+    if request.op == ixn.DELETE_ALL and not request.mutation:
+        _end_migration(tx)
+    elif bool(request.mutation) != tx.t.intentions_migrated:
+        raise StateError("the intentions were being migrated to config entries: try again")
+    elif request.mutation:
+        _mutate(tx, request.op, request.mutation)
+    else:
+        change_row(tx, body)
+
+
+def _end_migration(tx: Transaction) -> None:
+    for key in list(INTENTIONS.rows(tx.t)):
+        INTENTIONS.delete(tx, key)
+    for index in (INTENTIONS.index, CONFIG_ENTRIES):
+        tx.bump(index)
+        tx.touch(index)
+    METADATA.put(tx, SystemMetadataEntry(ixn.FORMAT_KEY, ixn.FORMAT_ENTRIES))
+
+
+def _mutate(tx: Transaction, op: str, mutation: ixn.IntentionMutation) -> None:
+    if op not in (ixn.CREATE, ixn.UPDATE, ixn.UPSERT, ixn.DELETE):
+        raise StateError(f"Invalid Intention mutation operation '{op}'")
+    name = mutation.destination.name
+    if mutation.id:
+        owners = (
+            entry.name
+            for entry in tx.t.intention_entries()
+            if any(source.legacy_id == mutation.id for source in entry.sources or ())
+        )
+        name = next(owners, "")
+    key = entry_key(SERVICE_INTENTIONS, name)
+    stored = cast("ServiceIntentionsConfigEntry | None", tx.t.config_entries.get(key))
+    try:
+        entry = mutated(stored or ServiceIntentionsConfigEntry(name=name), op, mutation)
+    except ixn.InvalidIntentionError as error:
+        raise StateError(str(error)) from error
+    if entry is not None:
+        # This drops Consul's `Hash`. With the old one, its secondaries would skip the change.
+        request = ConfigEntryRequest(UPSERT if entry.sources else DELETE, "", entry)
+        config_entries.apply(tx, request.to_wire())
+
+
+def change_row(tx: Transaction, body: bytes) -> None:
+    """Creates, updates or deletes a row. `body` is a command, or an operation of a transaction."""
     request, unknown = decode_whole(body, ixn.IntentionRequest)
     intention = request.intention or Intention()
     match request.op:
@@ -70,6 +125,11 @@ class IntentionQueries:
         self._sources: dict[tuple[int, str, int], list[Intention]] = {}
         """The converted sources of each entry, by the state's generation and the entry's name and index."""
 
+    @property
+    def is_migrated(self) -> bool:
+        """True if this datacenter has only entries, and can no longer have rows."""
+        return self._tables().intentions_migrated
+
     def all(self) -> Steps[QueryResult[Ranked]]:
         """Returns all intentions in the order in which they decide. They are sorted once per change."""
         result = self._result(self._ranked)
@@ -85,17 +145,17 @@ class IntentionQueries:
             sources += converted[key]
             yield
         self._sources = converted
-        self._ranked = ixn.Ranked(merged(rows, sources) if sources else rows)
+        self._ranked = Ranked(
+            merged(rows, sources) if sources else rows, is_migrated=self.is_migrated
+        )
         self._ranked_version = version
         return result._replace(value=self._ranked)
 
     def stored(self) -> QueryResult[Stored]:
         """Returns both forms as they are stored."""
         t = self._tables()
-        entries = [
-            e for e in t.config_entries.values() if isinstance(e, ServiceIntentionsConfigEntry)
-        ]
-        return self._result(Stored(list(INTENTIONS.rows(t).values()), entries))
+        rows = [] if t.intentions_migrated else list(INTENTIONS.rows(t).values())
+        return self._result(Stored(rows, t.intention_entries()))
 
     def entry(self, destination: str) -> ServiceIntentionsConfigEntry | None:
         """Returns the entry of a destination. The case of letters does not matter."""
@@ -110,7 +170,7 @@ class IntentionQueries:
         """Returns the source of an entry with the same sides as `pair`."""
         entry = self.entry(pair.destination_name) or ServiceIntentionsConfigEntry()
         for source in entry.sources or ():
-            if go_lower(source.name) == go_lower(pair.source_name):
+            if source.is_local and go_lower(source.name) == go_lower(pair.source_name):
                 intention = intention_of(entry, source)
                 return intention if intention.sides == pair.sides else None
         return None
@@ -127,5 +187,7 @@ class IntentionQueries:
         return self._result(INTENTIONS.rows(self._tables()).get(uuid_key(intention_id)))
 
     def _result(self, value: T) -> QueryResult[T]:
-        index = max(self._tables().max_index(*_INDEXES), 1)
+        # Consul maintains only the index of all config entries, and its snapshots have only that one.
+        names = (*_INDEXES, CONFIG_ENTRIES) if self.is_migrated else _INDEXES
+        index = max(self._tables().max_index(*names), 1)
         return QueryResult(index, value, Watch(self._watches, _INDEXES))

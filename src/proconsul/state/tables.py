@@ -11,12 +11,14 @@ from operator import attrgetter
 from typing import Any
 
 from proconsul.domain.catalog import CheckServiceNode, HealthCheck, Node, NodeService
-from proconsul.domain.config_entries.kinds import ConfigEntry
+from proconsul.domain.config_entries.kinds import ConfigEntry, ServiceIntentionsConfigEntry
 from proconsul.domain.connect import CAConfiguration, CAConsulProviderState, CARoot
 from proconsul.domain.coordinate import NodeCoordinate
 from proconsul.domain.federation import FederationState
 from proconsul.domain.gateways import GatewayService
+from proconsul.domain.intention import FORMAT_ENTRIES, FORMAT_KEY
 from proconsul.domain.kv import DirEntry
+from proconsul.domain.messages import MessageType
 from proconsul.domain.operator import AutopilotConfig
 from proconsul.domain.session import Session
 from proconsul.state.read_snapshots import ReadSnapshots
@@ -134,6 +136,17 @@ class Tables:
         """By type and key: fields of rows that our structs lack (`domain.unknown_fields`)."""
         self.kept: dict[tuple[int, Any], bytes] = {}
         """By type and key: the snapshot records of features that we lack (`state.kept`)."""
+
+    @property
+    def intentions_migrated(self) -> bool:
+        """True if all intentions are in config entries, under the rules of Consul 1.9 and later (ADR 14)."""
+        row = self.rows.get(MessageType.SYSTEM_METADATA, {}).get(FORMAT_KEY)
+        return row is not None and row.value == FORMAT_ENTRIES
+
+    def intention_entries(self) -> list[ServiceIntentionsConfigEntry]:
+        """Returns all `service-intentions` entries."""
+        entries = self.config_entries.values()
+        return [entry for entry in entries if isinstance(entry, ServiceIntentionsConfigEntry)]
 
     def node_changes(self, key: str) -> None:
         """Must be called before a node, or a service or check on it, is inserted, replaced or removed."""

@@ -84,7 +84,7 @@ def _dispatch(tx: Transaction, op: TxnOp) -> Results:
     if op.kv is not None:
         return _kv(tx, op.kv)
     if bytes(op.intention) != bytes(NIL):
-        intentions.apply(tx, bytes(op.intention))
+        intentions.change_row(tx, bytes(op.intention))
         return []
     if op.node is not None:
         return _node(tx, op.node)

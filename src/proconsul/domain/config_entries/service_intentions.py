@@ -6,15 +6,15 @@ Its rules are stricter than Consul's. If Envoy refuses one pattern, it keeps all
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
-from typing import Self
+from collections.abc import Iterable, Iterator
+from typing import Annotated, Self
 
-from msgspec import field
+from msgspec import Raw, field
 from msgspec.structs import replace
 from typing_extensions import override
 
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.base import GoStruct, Int64
+from proconsul.domain.base import NIL, GoStruct, Int64
 from proconsul.domain.bounds import size_of
 from proconsul.domain.config_entries.entry import (
     DEFAULT_NAMESPACE,
@@ -24,7 +24,7 @@ from proconsul.domain.config_entries.entry import (
 )
 from proconsul.domain.config_entries.headers import HEADER_NAME
 from proconsul.domain.definitions import multierror
-from proconsul.domain.fields import Tag
+from proconsul.domain.fields import Alias, Tag
 from proconsul.domain.intention_permissions import (
     ALLOW,
     DENY,
@@ -46,7 +46,7 @@ REPEATED_DENIAL_CHARS_MAX = 64 * 1024
 one source. Envoy's patterns are up to 50 times as long."""
 _DENIAL_CHARS_MIN = 16
 _STRING_BYTES_MAX = 512
-_METHODS = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE")
+METHODS = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE")
 _HEADER_NAME = re.compile(f":?{HEADER_NAME.pattern}")
 """A token of RFC 9110, or a pseudo-header of HTTP/2."""
 
@@ -54,7 +54,7 @@ _HEADER_NAME = re.compile(f":?{HEADER_NAME.pattern}")
 class SourceIntention(GoStruct, frozen=True, gc=False):
     """What one service may do. It has either an `action` or `permissions`.
 
-    The fields after `legacy_meta` are empty in a stored entry: they are dropped or refused.
+    The legacy fields belong to the API with IDs. `normalize` drops the ID and the times, as in Consul.
     """
 
     FIELD_TAGS = Tag.OMIT_EMPTY
@@ -67,12 +67,21 @@ class SourceIntention(GoStruct, frozen=True, gc=False):
     description: str = ""
     legacy_meta: dict[str, str] | None = None
     legacy_id: str = ""
-    legacy_create_time: str | None = None
-    legacy_update_time: str | None = None
+    raw_legacy_create_time: Annotated[Raw, Alias("legacy_create_time")] = NIL
+    raw_legacy_update_time: Annotated[Raw, Alias("legacy_update_time")] = NIL
     namespace: str = ""
     partition: str = ""
     peer: str = ""
     sameness_group: str = ""
+
+    @property
+    def is_local(self) -> bool:
+        """False if it is in a cluster peer, a sameness group or a partition. Only Consul writes those."""
+        return not (self.peer or self.sameness_group or _unless_default(self.partition))
+
+    def without_id(self) -> SourceIntention:
+        """Returns the source without its legacy ID and times."""
+        return replace(self, legacy_id="", raw_legacy_create_time=NIL, raw_legacy_update_time=NIL)
 
 
 class ServiceIntentionsConfigEntry(ConfigEntry, frozen=True, gc=False):
@@ -95,9 +104,18 @@ class ServiceIntentionsConfigEntry(ConfigEntry, frozen=True, gc=False):
             self.jwt, (rule for source in sources for rule in source.permissions or ())
         )
 
+    @property
+    def has_permissions(self) -> bool:
+        """True if a source has rules for single HTTP requests."""
+        return any(source.permissions for source in self.sources or ())
+
     @override
     def normalize(self) -> Self:
-        sources = [_normal_source(source, self.name) for source in self.sources or ()]
+        return self.with_sources(source.without_id() for source in self.sources or ())
+
+    def with_sources(self, given: Iterable[SourceIntention]) -> Self:
+        """Returns the normalised entry with other sources, which keep their legacy IDs."""
+        sources = [_normal_source(source, self.name) for source in given]
         return replace(
             super().normalize(),
             sources=sorted(sources, key=lambda source: -source.precedence),
@@ -148,9 +166,6 @@ def _normal_source(source: SourceIntention, destination: str) -> SourceIntention
         permissions=list(map(_normal_permission, source.permissions or ())) or None,
         precedence=precedence_of((namespace, source.name), (namespace, destination)),
         type=source.type or SOURCE_CONSUL,
-        legacy_id="",
-        legacy_create_time=None,
-        legacy_update_time=None,
         namespace=_unless_default(source.namespace),
         partition=_unless_default(source.partition),
     )
@@ -246,8 +261,8 @@ def _jwt_problems(where: str, jwt: IntentionJWTRequirement | None) -> Iterator[s
 
 def _method_problems(where: str, methods: list[str]) -> Iterator[str]:
     for method in methods:
-        if method not in _METHODS:
-            yield f"{where} contains an invalid method {quote(method[:64])}: use {', '.join(_METHODS)}"
+        if method not in METHODS:
+            yield f"{where} contains an invalid method {quote(method[:64])}: use {', '.join(METHODS)}"
         if methods.count(method) > 1:
             yield f"{where} contains {quote(method)} more than once"
 

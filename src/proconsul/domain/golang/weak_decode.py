@@ -11,9 +11,9 @@ from decimal import Decimal
 from functools import cache
 from typing import Annotated, Any, TypeVar, cast, get_args, get_origin
 
-from msgspec import Struct, field
+from msgspec import Raw, Struct, field
 
-from proconsul.domain.base import GoStruct, Int64, non_optional
+from proconsul.domain.base import NIL, GoStruct, Int64, non_optional
 from proconsul.domain.fields import RAFT_INDEXES, Tag, declared_fields
 from proconsul.domain.golang.parse import is_unset
 from proconsul.util.errors import ProconsulError
@@ -123,6 +123,9 @@ def _value(
         return _zero(annotation)
     if annotation is Any:
         return value
+    if annotation is Raw:  # a time that only servers set
+        _scalar(path, value, str, out, "")
+        return NIL
     if origin is dict:
         return _map(path, value, get_args(annotation)[1], out, depth)
     if isinstance(annotation, type) and issubclass(annotation, GoStruct):

@@ -1,0 +1,85 @@
+"""Whether `service-intentions` fit to the other entries: they need their protocols and JWT providers.
+
+The state machine of Consul 1.9 and later checks this, so ours does once the intentions are migrated. Before
+that only the leader does, because Consul 1.8 may still replay the log without these entries (ADR 14).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from proconsul.domain.config_entries import kinds as c
+from proconsul.domain.config_entries.service_defaults import protocol_of
+from proconsul.domain.discovery_chain.graph import HTTP_PROTOCOLS, ChainError
+from proconsul.domain.discovery_chain.types import ChainEntries
+from proconsul.state.config_graph import as_consul_loads, compiled
+from proconsul.state.errors import StateError
+from proconsul.state.tables import Tables, entry_key
+from proconsul.util.goquote import go_quote
+
+_OF_CHAINS = (c.SERVICE_ROUTER, c.SERVICE_SPLITTER, c.SERVICE_RESOLVER)
+_UNRELATED = (
+    c.MESH,
+    c.INGRESS_GATEWAY,
+    c.SERVICE_FAILOVER,
+    c.SERVICE_INTENTIONS,
+    "exported-services",
+)
+
+
+def check(tables: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) -> None:
+    """Raises `StateError` if the entry of any kind (None: its deletion) must be refused."""
+    if not tables.intentions_migrated:
+        return
+
+    def lookup(wanted: str, of: str) -> c.ConfigEntry | None:
+        is_proposed = (wanted, of) == (kind, name)
+        return proposed if is_proposed else tables.config_entries.get(entry_key(wanted, of))
+
+    if isinstance(proposed, c.ServiceIntentionsConfigEntry) and (
+        problem := misfit(proposed, lookup)
+    ):
+        raise StateError(problem)
+    for entry in () if kind in _UNRELATED else tables.intention_entries():
+        if kind == c.JWT_PROVIDER and proposed is None:
+            provider = tables.config_entries[entry_key(kind, name)].name
+            if provider in entry.jwt_providers():
+                raise StateError(
+                    "cannot delete jwt provider config entry referenced by an intention. "
+                    f"Provider name: {provider}, intention name: {entry.name}"
+                )
+        if problem := _chain_problem(entry, lookup):
+            raise StateError(problem)
+
+
+def misfit(
+    entry: c.ServiceIntentionsConfigEntry, lookup: Callable[[str, str], c.ConfigEntry | None]
+) -> str:
+    """Returns why a migrated state refuses the entry, or "". `lookup` finds entries by kind and name."""
+    for name in sorted(entry.jwt_providers()):
+        provider = lookup(c.JWT_PROVIDER, name)
+        if provider is None or provider.name != name:
+            return f"Referenced JWT Provider does not exist. Provider Name: {name}"
+    return _chain_problem(entry, lookup)
+
+
+def _chain_problem(entry: c.ServiceIntentionsConfigEntry, lookup: Callable[[str, str], Any]) -> str:
+    name = entry.name
+    if any(lookup(kind, name) for kind in _OF_CHAINS):
+        try:
+            protocol, _ = compiled(name, as_consul_loads(name, ChainEntries.of(lookup)))
+        except ChainError as error:
+            return str(error)
+    else:
+        defaults, proxy = (
+            lookup(c.SERVICE_DEFAULTS, name),
+            lookup(c.PROXY_DEFAULTS, c.PROXY_CONFIG_GLOBAL),
+        )
+        protocol = protocol_of(defaults if defaults and defaults.protocol else None, proxy)
+    if protocol in HTTP_PROTOCOLS or name == c.WILDCARD or not entry.has_permissions:
+        return ""
+    return (
+        f"service {go_quote(name)} has protocol {go_quote(protocol)}, which is incompatible with "
+        "L7 intentions permissions"
+    )
