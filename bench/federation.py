@@ -62,7 +62,7 @@ def main() -> int:
         sys.stderr.write(f"bench: no network namespaces: {reason}\n")
         return 1
     found: dict[str, Figures] = {}
-    for software in Software:
+    for software in (Software.PROCONSUL, Software.CONSUL):
         if options.only in {None, software.value}:
             found[software.value] = measure(software, options.idle, keep=options.logs)
     _print(found)

@@ -51,7 +51,7 @@ def main() -> int:
         return 1
     found = {
         software.value: measure(software, options.rounds, options.lossy)
-        for software in Software
+        for software in (Software.PROCONSUL, Software.CONSUL)
         if options.only in {None, software.value}
     }
     sys.stdout.write(f"{'':56}{''.join(f'{name:>11}' for name in found)}  goal\n")

@@ -1,7 +1,7 @@
 """What a service's clients do while the agents beneath them are replaced, and what they saw.
 
 Each client host has an application that talks to its own agent alone: it writes keys and reads them
-back, looks a service up, and waits in a blocking query.
+back in every datacenter, looks a service up, and waits in a blocking query. Tests can add other requests.
 """
 
 from __future__ import annotations
@@ -14,7 +14,9 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from functools import partial
 
 from deployments import normal
 from dnslib import RCODE, DNSRecord
@@ -23,7 +25,7 @@ from typing_extensions import override
 from proconsul.testing.datacenters import netns
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
 from proconsul.testing.datacenters.spec import Host
-from proconsul.testing.datacenters.traffic import NotSentError, Traffic
+from proconsul.testing.datacenters.traffic import AgentResponse, NotSentError, Traffic
 from proconsul.testing.datacenters.world import World
 
 BEAT_S = 0.05
@@ -32,6 +34,9 @@ DNS_PORT = 8600
 DNS_TIMEOUT_S = 5.0
 """What resolvers wait."""
 SERVICE = "db"
+
+Request = Callable[[int], Awaitable[None]]
+"""Makes the request with this number, counted from 1. Raises OSError if it fails."""
 
 
 @dataclass(slots=True)
@@ -55,17 +60,40 @@ class Seen:
 class Applications(threading.Thread):
     """One per client host. `close` ends them and returns when they have."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, token: str | None = None, beat_s: float = BEAT_S) -> None:
         super().__init__(name="applications", daemon=True)
         assert isinstance(world.network, NetnsNetwork)
-        self._hosts, self._network = world.clients(), world.network
-        self._traffic = Traffic(world.network, world.spec.acl.master if world.spec.acl else "")
+        self._world, self._network, self._beat_s = world, world.network, beat_s
+        if token is None:
+            token = world.spec.acl.master if world.spec.acl else ""
+        self._traffic = Traffic(world.network, token)
         self._stopped = threading.Event()
+        self._requests: dict[str, Request] = {}
         self.seen: dict[str, Seen] = {}
         """By kind of request."""
-        self.acknowledged: dict[str, str] = {}
+        self.acknowledged: dict[str, dict[str, str]] = {d.name: {} for d in world.spec.datacenters}
+        """The written values by datacenter and key."""
         self.wrong: list[str] = []
         """The incorrect responses."""
+        for host in world.clients():
+            for name in self.acknowledged:
+                self.add(f"{host.label} write in {name}", partial(self._write, host, name))
+                self.add(f"{host.label} read in {name}", partial(self._read, host, name))
+            self.add(f"{host.label} look up", partial(self._look_up, host))
+            self.add(f"{host.label} wait", partial(self._wait, host))
+            self.add(f"{host.label} resolve", partial(self._resolve, host))
+
+    def add(self, name: str, request: Request) -> None:
+        """Adds a kind of request. Call it before `start`."""
+        self._requests[name], self.seen[name] = request, Seen()
+
+    def check_nothing_lost(self, host: Host) -> None:
+        """Asserts that the host's datacenter has every acknowledged write. Raises OSError."""
+        acknowledged = dict(self.acknowledged[host.datacenter.name])
+        rows = self._world.api(host).get("/v1/kv/app/", recurse=1, consistent=1)
+        found = {row["Key"]: base64.b64decode(row["Value"]).decode() for row in rows}
+        lost = {key for key, value in acknowledged.items() if found.get(key) != value}
+        assert not lost, f"at {host.name}: {sorted(lost)}"
 
     @override
     def run(self) -> None:
@@ -77,47 +105,45 @@ class Applications(threading.Thread):
         assert not self.is_alive()
 
     async def _run(self) -> None:
+        # A request that blocks in a thread must not delay the others.
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(len(self._requests) + 1))
         async with asyncio.TaskGroup() as group:
-            for host in self._hosts:
-                for kind, act in (
-                    ("write", self._write), ("read", self._read), ("look up", self._look_up),
-                    ("wait", self._wait), ("resolve", self._resolve),
-                ):  # fmt: skip
-                    self.seen[f"{host.label} {kind}"] = Seen()
-                    _ = group.create_task(self._repeat(f"{host.label} {kind}", host, act))
+            tasks = [group.create_task(self._repeat(*item)) for item in self._requests.items()]
+            await asyncio.to_thread(self._stopped.wait)
+            for task in tasks:
+                task.cancel()
 
-    async def _repeat(
-        self, name: str, host: Host, act: Callable[[Host, int], Awaitable[None]]
-    ) -> None:
+    async def _repeat(self, name: str, request: Request) -> None:
         seen, number = self.seen[name], 0
         while not self._stopped.is_set():
             number += 1
             try:
-                await act(host, number)
+                await request(number)
             except NotSentError:
                 seen.errors["connection refused by the agent"] += 1
             except OSError as error:
                 seen.errors[normal(str(error) or type(error).__name__)] += 1
             else:
                 seen.record_success()
-            await asyncio.sleep(BEAT_S)
+            await asyncio.sleep(self._beat_s)
 
-    async def _write(self, host: Host, number: int) -> None:
+    async def _write(self, host: Host, datacenter: str, number: int) -> None:
         key, value = f"app/{host.label}/{number}", f"value {number}"
-        body = await self._request(host, "PUT", f"/v1/kv/{key}", value.encode())
+        body = await self._request(host, "PUT", f"/v1/kv/{key}?dc={datacenter}", value.encode())
         if body.strip() != b"true":
             raise OSError(f"written: {body!r}")
-        self.acknowledged[key] = value
+        self.acknowledged[datacenter][key] = value
 
-    async def _read(self, host: Host, number: int) -> None:
+    async def _read(self, host: Host, datacenter: str, number: int) -> None:
         """The latest key that the other application or this one was told is written."""
         del number
-        if not self.acknowledged:
+        if not self.acknowledged[datacenter]:
             return
-        key, value = next(reversed(self.acknowledged.items()))
-        rows = json.loads(await self._request(host, "GET", f"/v1/kv/{key}?consistent"))
-        if base64.b64decode(rows[0]["Value"]).decode() != value:
-            self.wrong.append(f"{key} is {rows}")
+        key, value = next(reversed(self.acknowledged[datacenter].items()))
+        path = f"/v1/kv/{key}?consistent&raw&dc={datacenter}"
+        response = await self._traffic.request(host, "GET", path, b"", WAIT_TIMEOUT_S)
+        if response.status == 404 or successful(response).body.decode() != value:
+            self.wrong.append(f"{key} is {response}")
 
     async def _look_up(self, host: Host, number: int) -> None:
         del number
@@ -155,6 +181,11 @@ class Applications(threading.Thread):
 
     async def _request(self, host: Host, method: str, path: str, body: bytes = b"") -> bytes:
         response = await self._traffic.request(host, method, path, body, WAIT_TIMEOUT_S)
-        if response.status != 200:
-            raise OSError(f"{response.status}: {response.body.decode(errors='replace').strip()}")
-        return response.body
+        return successful(response).body
+
+
+def successful(response: AgentResponse) -> AgentResponse:
+    """Returns the response. Raises OSError unless its status is 200."""
+    if response.status != 200:
+        raise OSError(f"{response.status}: {response.body.decode(errors='replace').strip()}")
+    return response

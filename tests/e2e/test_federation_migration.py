@@ -15,6 +15,7 @@ from functools import partial
 import pytest
 from deployments import CONFIG, OURS, THEIRS, is_interruption, normal
 from e2e_support import QUIET_MACHINE, gateways_pass, measured, proven
+from migration_steps import stop
 from typing_extensions import override
 
 from proconsul.testing.datacenters import proof
@@ -104,16 +105,12 @@ def _add_ours(world: World, datacenter: str) -> Host:
 
 
 def _leaves(world: World, host: Host) -> None:
-    world.api(host, WAIT_TIMEOUT_S).put("/v1/agent/leave")
-    assert world.agent(host).wait(WAIT_TIMEOUT_S), (
-        f"{host.label} does not end:\n{world.agent(host).tail()}"
-    )
+    stop(world, host)
     world.retire(host)
 
 
 def _exchange(world: World, gateway: Host) -> None:
-    world.agent(gateway).signal(15)
-    assert world.agent(gateway).wait(WAIT_TIMEOUT_S)
+    stop(world, gateway)
     world.envoy(gateway).kill()
     world.become(gateway, OURS)
     world.start_host(gateway)

@@ -6,10 +6,8 @@ applications must see no error of ours that Consul does not give there.
 
 from __future__ import annotations
 
-import base64
 import json
 import re
-import time
 from collections import Counter
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -20,12 +18,12 @@ import pytest
 from deployments import OURS, THEIRS, is_interruption
 from e2e_support import QUIET_MACHINE
 from migration_load import DNS_PORT, SERVICE, Applications, Seen
+from migration_steps import STEP_S, replace, settled
 
 from proconsul.testing.datacenters.spec import (
     HTTP_PORT,
     AclSpec,
     DatacenterSpec,
-    Host,
     Software,
     WorldSpec,
 )
@@ -35,8 +33,6 @@ from proconsul.testing.worlds import Worlds
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900)]
 
-STEP_S = 300.0
-"""Gossip that was lost is made up for once a minute, when members exchange all they know."""
 CONFIG = {
     "performance": {"raft_multiplier": 1, "leave_drain_time": "1s"},
     "autopilot": {"server_stabilization_time": "1s"},
@@ -101,55 +97,11 @@ def _deployment() -> WorldSpec:
     return WorldSpec((servers,), log_level="INFO", acl=acl, agent_config=CONFIG)
 
 
-def _leaves(world: World, host: Host) -> None:
-    """As an operator: `leave` takes a server out of the quorum; a client is just ended."""
-    agent = world.agent(host)
-    if host.is_server:
-        world.api(host, STEP_S).put("/v1/agent/leave")
-    else:
-        agent.signal(15)
-    assert agent.wait(STEP_S), f"{host.name} does not end:\n{agent.tail()}"
-
-
-def _replace(name: str, world: World, host: Host, software: Software) -> None:
-    """The procedure of docs/migrating.md for one host."""
-    begun = time.monotonic()
-    _leaves(world, host)
-    left_s = time.monotonic() - begun
-    world.become(host, software)
-    world.start_agent(host)
-    until(lambda: _settled(world, host), f"{host.name} is back as {software.value}", STEP_S)
-    took = f"left in {left_s:.1f} s, whole after {time.monotonic() - begun:.1f} s"
-    print(f"[measured] {name}: {host.name} to {software.value}: {took}", flush=True)
-
-
-def _settled(world: World, host: Host) -> None:
-    """Everybody has its node alive, all servers vote, and one of them leads."""
-    if not world.agent(host).running:
-        raise AssertionError(f"{host.name} has ended:\n{world.agent(host).tail()}")
-    names = {one.name for one in world.hosts}
-    for one in world.hosts:
-        api = world.api(one, 2.0)
-        alive = {m["Name"] for m in api.get("/v1/agent/members") if m["Status"] == 1}
-        if alive != names:
-            raise Missing(f"{one.name} has alive {sorted(alive)}")
-        if not api.get("/v1/status/leader"):
-            raise Missing(f"{one.name} knows no leader")
-    raft = world.api(host).get("/v1/operator/raft/configuration")["Servers"]
-    voters = {server["Node"] for server in raft if server["Voter"]}
-    if voters != {server.name for server in world.servers()}:
-        raise Missing(f"voters are {sorted(voters)}")
-    passing = world.api(host).get("/v1/health/state/passing")
-    serf = {check["Node"] for check in passing if check["CheckID"] == "serfHealth"}
-    if serf != names:
-        raise Missing(f"healthy are {sorted(serf)}")
-
-
-def _migrate(name: str, worlds: Worlds, ways: Sequence[Software]) -> Outcome:
+def _migrate(worlds: Worlds, ways: Sequence[Software]) -> Outcome:
     """Every agent becomes each of `ways` in turn."""
     with worlds(_deployment()) as world:
         for host in world.hosts:
-            until(partial(_settled, world, host), f"{host.name} is up", STEP_S)
+            until(partial(settled, world, host), f"{host.name} is up", STEP_S)
         for client in world.clients():
             # Known to the client's agent alone, which must remember it and its state
             service = {"Name": SERVICE, "Port": 5432, "Check": {"TTL": "1h"}}
@@ -166,12 +118,14 @@ def _migrate(name: str, worlds: Worlds, ways: Sequence[Software]) -> Outcome:
             for software in ways:
                 # Servers first: a client of a newer kind may ask for what old servers lack
                 for host in [*world.servers(), *world.clients()]:
-                    _replace(name, world, host, software)
+                    replace(world, host, software)
         finally:
             applications.close()
         assert applications.wrong == []
         until(partial(_registered, world), "the service is still registered", STEP_S)
-        until(partial(_nothing_lost, world, applications.acknowledged), "all answer", STEP_S)
+        assert len(applications.acknowledged["dc1"]) > 100
+        for host in world.hosts:
+            until(partial(applications.check_nothing_lost, host), f"{host.name} answers", STEP_S)
         return Outcome(applications.seen, ways)
 
 
@@ -182,20 +136,11 @@ def _registered(world: World) -> None:
         raise Missing(f"{SERVICE} passes at {[one['Node']['Node'] for one in found]}")
 
 
-def _nothing_lost(world: World, acknowledged: dict[str, str]) -> None:
-    assert len(acknowledged) > 100
-    for host in world.hosts:
-        rows = world.api(host).get("/v1/kv/app/", recurse=1, consistent=1)
-        found = {row["Key"]: base64.b64decode(row["Value"]).decode() for row in rows}
-        lost = {key for key, value in acknowledged.items() if found.get(key) != value}
-        assert not lost, f"at {host.name}: {sorted(lost)}"
-
-
 def test_consul_becomes_ours_and_consul_again(worlds: Worlds) -> None:
     # The programs of a world die with the thread that started them: each world has its own
     with ThreadPoolExecutor(2) as pool:
-        ours = pool.submit(_migrate, "ours", worlds, (OURS, THEIRS))
-        yardstick = pool.submit(_migrate, "yardstick", worlds, (THEIRS,))
+        ours = pool.submit(_migrate, worlds, (OURS, THEIRS))
+        yardstick = pool.submit(_migrate, worlds, (THEIRS,))
         seen, theirs = ours.result(), yardstick.result()
     for name, outcome in (("ours", seen), ("yardstick", theirs)):
         print(f"[measured] {name}: {json.dumps(outcome.errors(), indent=1)}")

@@ -15,7 +15,7 @@ from __future__ import annotations
 import itertools
 import json
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -111,6 +111,7 @@ class Mesh:
     def __init__(self, world: World, check_interval: str = "1s") -> None:
         self.world, self._check_interval = world, check_interval
         self._ports = itertools.count(_FIRST_PORT)
+        self._envoy_commands: dict[str, Callable[[], list[str]]] = {}
         self.primary = world.api(world.servers()[0])
 
     def service(
@@ -159,6 +160,13 @@ class Mesh:
         instance.kill()
         self.world.api(instance.host).put(f"/v1/agent/service/deregister/{instance.id}")
 
+    def restart_sidecar(self, instance: Instance) -> None:
+        """Restarts the Envoy with `connect envoy` of the program that its host runs now."""
+        instance.envoy.kill()
+        argv = self._envoy_commands[instance.envoy.name]()
+        instance.envoy.argv = self.world.network.command(instance.host, argv)
+        instance.envoy.start()
+
     def application(self, host: Host, instance: str) -> tuple[Process, int]:
         """Starts an application that only its host can reach, unregistered. Returns it and its port."""
         port = self.port()
@@ -170,8 +178,12 @@ class Mesh:
     ) -> tuple[Process, EnvoyAdmin]:
         """Runs `connect envoy` with these flags. `name` is for its log."""
         port, ports = self.port(), self.world.network.ports(host)
-        argv = self.world.programs.proxy(ports, (self._local(host), port), flags, host.software)
-        process = self.world.run(host, f"{name}-envoy", argv, {"CONSUL_HTTP_TOKEN": token})
+
+        def command() -> list[str]:
+            return self.world.programs.proxy(ports, (self._local(host), port), flags, host.software)
+
+        process = self.world.run(host, f"{name}-envoy", command(), {"CONSUL_HTTP_TOKEN": token})
+        self._envoy_commands[process.name] = command
         return process, EnvoyAdmin(self.client(host, port))
 
     def register(self, host: Host, definition: Json, token: str | None = None) -> None:

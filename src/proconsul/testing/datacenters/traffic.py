@@ -6,6 +6,7 @@ Unlike the rest of this package it is asynchronous, so that a slow response does
 from __future__ import annotations
 
 import asyncio
+import io
 import socket
 from dataclasses import dataclass
 
@@ -72,7 +73,16 @@ def _parse(host: Host, data: bytes) -> AgentResponse:
     first, *lines = head.decode("latin-1").split("\r\n")
     fields = (line.partition(":") for line in lines)
     headers = {name.lower(): value.strip() for name, _, value in fields}
+    if headers.get("transfer-encoding") == "chunked" and body.endswith(b"\r\n0\r\n\r\n"):
+        return AgentResponse(int(first.split()[1]), headers, _join_chunks(body))
     length = headers.get("content-length", "")
     if not found or not length.isdecimal() or len(body) != int(length):
         raise OSError(f"{host.name}: the connection ended within an answer: {data[:80]!r}")
     return AgentResponse(int(first.split()[1]), headers, body)
+
+
+def _join_chunks(body: bytes) -> bytes:
+    reader, chunks = io.BytesIO(body), []
+    while size := int(reader.readline(), 16):
+        chunks.append(reader.read(size + 2)[:size])
+    return b"".join(chunks)

@@ -1,0 +1,110 @@
+"""Two federated datacenters of a current Consul become proconsul one agent at a time, and go back.
+
+Applications write, watch and call through the mesh all the time. A request may fail while an agent on its
+route is away, but no response may be wrong, and after each step every kind of request must succeed again.
+The secondary goes first in both directions, so that each program is the other's primary once.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from functools import partial
+from typing import Any
+
+import pytest
+from deployment_checks import acl_replication_tells_the_truth, leaf_chains
+from deployments import CURRENT, OURS, run_by
+from e2e_support import leader_of, nothing_exchanged, status_shows
+from meshed_federation import MeshedFederation, federation_spec
+from migration_load import Applications
+from migration_steps import replace
+
+from proconsul.testing.datacenters import proof
+from proconsul.testing.datacenters.spec import Software
+from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, until
+from proconsul.testing.datacenters.world import World
+from proconsul.testing.worlds import Worlds
+
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(1800)]
+
+KINDS = ("write", "read", "look up", "wait", "resolve", "watch", "allowed call", "denied call")
+
+
+def test_a_used_federation_becomes_ours_and_goes_back(
+    worlds: Worlds, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with worlds(federation_spec(CURRENT, CURRENT, primary_servers=3)) as world:
+        federation = MeshedFederation(world)
+        federation.load.start()
+        try:
+            federation.check_progress()
+            before = _lasting_state(world)
+            for software in (OURS, CURRENT):
+                for datacenter in ("dc2", "dc1"):
+                    _migrate(federation, datacenter, software)
+        finally:
+            federation.load.close()
+            with capsys.disabled():
+                _print_counts(federation.load)
+        assert federation.load.wrong == []
+        for host in world.hosts:
+            until(partial(federation.load.check_nothing_lost, host), f"{host.name} answers")
+        assert _lasting_state(world) == before
+        nothing_exchanged(world)
+
+
+def _migrate(federation: MeshedFederation, datacenter: str, software: Software) -> None:
+    """Follows docs/migrating.md for one datacenter."""
+    world = federation.world
+    leader = leader_of(world, datacenter)
+    followers = [server for server in world.servers(datacenter) if server is not leader]
+    for host in [*followers, leader, *world.clients(datacenter), *world.gateways(datacenter)]:
+        replace(world, host, software)
+        proof.wan_alive(world, WAIT_TIMEOUT_S)
+        federation.check_progress()
+    # The Envoys have outlived their agents, and must now follow the new ones.
+    federation.check_intentions_change()
+    federation.restart_envoys(datacenter)
+    federation.check_progress()
+    proof.whole(world)
+    acl_replication_tells_the_truth(world)
+    for client in world.clients():
+        until(partial(leaf_chains, world, client, f"{software.value}-{datacenter}"), "a new leaf")
+    for host in run_by(world, OURS)[:1]:
+        status_shows(world, host, 0)
+
+
+def _lasting_state(world: World) -> dict[str, Any]:
+    """Returns what the load does not change, so that it must be the same after the way back."""
+    state = {}
+    for client in world.clients():
+        api, name = world.api(client), client.datacenter.name
+        for path in (
+            "acl/tokens",
+            "acl/policies",
+            "config/service-defaults",
+            "config/service-intentions",
+        ):
+            state[f"{name} {path}"] = api.get(f"/v1/{path}")
+        roots = api.get("/v1/connect/ca/roots")
+        state[f"{name} root"] = roots["TrustDomain"], roots["ActiveRootID"]
+        node = api.get(f"/v1/catalog/node/{client.name}")
+        state[f"{name} node ID"] = node["Node"]["ID"]
+        for service in node["Services"].values():
+            state[f"{name} {service['ID']} addresses"] = service.get("TaggedAddresses")
+    return state
+
+
+def _print_counts(load: Applications) -> None:
+    print(f"\n{'request':<14}{'succeeded':>10}{'failed':>8}{'longest gap':>13}")
+    errors: Counter[str] = Counter()
+    for kind in KINDS:
+        rows = [seen for name, seen in load.seen.items() if f" {kind}" in name]
+        failed = sum((seen.errors for seen in rows), Counter[str]())
+        errors += failed
+        # A watcher waits for the next step of the test.
+        gap = "" if kind == "watch" else f"{max(seen.gap_s_max for seen in rows):.1f} s"
+        print(f"{kind:<14}{sum(seen.answered for seen in rows):>10}{failed.total():>8}{gap:>13}")
+    print(f"wrong reads, false empty lists and denied calls that passed: {len(load.wrong)}")
+    for message, count in errors.most_common():
+        print(f"{count:>6}  {message[:200]}")
