@@ -69,6 +69,13 @@ FIELDS: dict[Method, list[dict[str, Any]]] = {
     ],
     methods.INTERNAL_GATEWAY_SERVICE_DUMP: _each("service_name", "gw", "gw2"),
     methods.INTERNAL_IMPLICIT_UPSTREAMS: _each("service_name", "db", "web"),
+    methods.INTERNAL_INTENTION_UPSTREAMS: _each("service_name", "web"),
+    methods.INTERNAL_INTENTION_DESTINATIONS: _each("service_name", "web"),
+    methods.INTERNAL_SERVICE_GATEWAYS: _each(
+        "service_name", "db", service_kind="terminating-gateway"
+    ),
+    methods.INTERNAL_PEERED_UPSTREAMS: _ALL,
+    methods.INTERNAL_EXPORTED_SERVICES: _ALL,
     methods.COORDINATE_LIST_NODES: _ALL,
     methods.COORDINATE_NODE: _NODES,
     methods.FEDERATION_STATE_GET: _each("datacenter", "dc2"),
@@ -94,7 +101,7 @@ FIELDS: dict[Method, list[dict[str, Any]]] = {
     methods.ACL_GET: _each("acl", "legacy"),
     methods.ACL_LIST: _ALL,
     methods.CONNECT_CA_ROOTS: _ALL,
-    methods.DISCOVERY_CHAIN_GET: _each("name", "web"),
+    methods.DISCOVERY_CHAIN_GET: [{"name": "web"}, {"name": "web", "evaluate_in_partition": ""}],
     methods.CONFIG_ENTRY_GET: _each("kind", "service-defaults", "service-intentions", name="web"),
     methods.CONFIG_ENTRY_LIST: _each("kind", "", "service-resolver", "service-intentions"),
     methods.CONFIG_ENTRY_LIST_ALL: _ALL,

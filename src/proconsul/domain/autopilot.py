@@ -6,6 +6,7 @@ Follows `agent/consul/autopilot` of Consul 1.8. Times are in nanoseconds. Serf's
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Any
 
 from msgspec import Raw
 
@@ -14,6 +15,7 @@ from proconsul.domain.operator import AutopilotConfig
 from proconsul.wire.gotime import ZERO_TIME_NS, decode_time, encode_time
 
 SERF_NONE, SERF_ALIVE = 0, 1
+_NODE_STATUS = {SERF_ALIVE: "alive", 2: "alive", 3: "left", 4: "failed"}
 NEVER_NS = -1
 """The last contact of a server that did not report one."""
 
@@ -50,6 +52,45 @@ class OperatorHealthReply(GoStruct, frozen=True, gc=False):
     def of(self, server_id: str) -> ServerHealth | None:
         """Returns the health of one server; None if it is unknown."""
         return next((s for s in self.servers or () if s.id == server_id), None)
+
+
+class AutopilotState(GoStruct, frozen=True, gc=False):
+    """The same health in the form of `State` in hashicorp/raft-autopilot. Only Consul's agents read it."""
+
+    healthy: bool = False
+    failure_tolerance: Int64 = 0
+    servers: dict[str, Any] | None = None
+    leader: str = ""
+    voters: list[str] | None = None
+
+
+def state_of(health: OperatorHealthReply) -> AutopilotState:
+    """Returns the response of `Operator.AutopilotState`, without the nodes' metadata."""
+    servers = health.servers or []
+    states = {
+        row.id: {
+            "Server": {
+                "ID": row.id,
+                "Name": row.name,
+                "Address": row.address,
+                "NodeStatus": _NODE_STATUS.get(row.serf_status, "unknown"),
+                "Version": row.version,
+                "IsLeader": row.leader,
+                "NodeType": "voter",
+            },
+            "State": "leader" if row.leader else "voter" if row.voter else "non-voter",
+            "Stats": {
+                "LastContact": row.last_contact_ns,
+                "LastTerm": row.last_term,
+                "LastIndex": row.last_index,
+            },
+            "Health": {"Healthy": row.healthy, "StableSince": row.raw_stable_since},
+        }
+        for row in servers
+    }
+    leader = next((row.id for row in servers if row.leader), "")
+    voters = [row.id for row in servers if row.voter]
+    return AutopilotState(health.healthy, health.failure_tolerance, states, leader, voters)
 
 
 def is_healthy(

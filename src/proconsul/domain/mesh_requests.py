@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec import UNSET, UnsetType, field
 
 from proconsul.domain.base import GoStruct, Int64
-from proconsul.domain.catalog import MeshGatewayConfig
+from proconsul.domain.catalog import MeshGatewayConfig, ServiceName
 from proconsul.domain.options import QueryOptions
 
 
@@ -23,10 +23,18 @@ class ServiceId(GoStruct, frozen=True, gc=False):
     id: str = ""
 
 
+class PeeredServiceName(GoStruct, frozen=True, gc=False):
+    """A service of this cluster, or with `peer` one that is imported from another."""
+
+    service_name: ServiceName = ServiceName()
+    peer: str = ""
+
+
 class ServiceConfigRequest(QueryOptions, frozen=True, gc=False):
     """Requests the settings that config entries give a service and its upstreams.
 
-    `upstreams` is the old form.
+    Versions of Consul name the upstreams in different fields. The response has the form that belongs to the
+    field: `upstreams` before 1.7, then `upstream_ids`, and today `upstream_service_names`.
     """
 
     name: str = ""
@@ -35,6 +43,8 @@ class ServiceConfigRequest(QueryOptions, frozen=True, gc=False):
     upstream_ids: list[ServiceId] | None = field(default=None, name="UpstreamIDs")
     mesh_gateway: MeshGatewayConfig | UnsetType = UNSET
     """The mode in the proxy's registration."""
+    mode: str | UnsetType = UNSET
+    upstream_service_names: list[PeeredServiceName] | UnsetType | None = UNSET
 
 
 class IntentionMatchEntry(GoStruct, frozen=True, gc=False):
@@ -78,3 +88,5 @@ class DiscoveryChainRequest(QueryOptions, frozen=True, gc=False):
     datacenter: str = ""
     without_nearest: bool | UnsetType = UNSET
     """Ignores `service-failover` entries, which would rename the clusters of hand-written Envoy JSON."""
+    evaluate_in_partition: str | UnsetType = UNSET
+    """Callers that send this field, even if it is empty, get today's form of the chain."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import Annotated
 
-from msgspec import Raw
+from msgspec import Raw, field
 
 from proconsul.domain.base import NIL, GoStruct, Int64, Uint64
 from proconsul.domain.fields import Tag
@@ -90,6 +90,11 @@ class ServiceUsage(GoStruct, frozen=True, gc=False):
     """The instances of each kind. `connect-native` are instances without a proxy."""
     billable_service_instances: Int64 = 0
     """Instances except Consul's own, proxies and gateways."""
+
+
+class UsageRequest(QueryOptions, frozen=True, gc=False):
+    datacenter: str = ""
+    is_global: bool = field(default=False, name="Global")
 
 
 class Usage(QueryMeta, frozen=True, gc=False):

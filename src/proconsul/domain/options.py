@@ -65,6 +65,7 @@ class DCSpecificRequest(QueryOptions, frozen=True, gc=False):
     """Asks `Intention.List` for rows and entries separately, for replication. Consul ignores it."""
     kinds: list[str] | UnsetType | None = UNSET
     """`ConfigEntry.ListAll` of Consul 1.9 and later returns newer kinds only if they are named here."""
+    peer_name: str | UnsetType = UNSET
 
 
 class NodeSpecificRequest(QueryOptions, frozen=True, gc=False):
@@ -73,6 +74,7 @@ class NodeSpecificRequest(QueryOptions, frozen=True, gc=False):
     datacenter: str = ""
     node: str = ""
     merge_central_config: bool | UnsetType = UNSET
+    peer_name: str | UnsetType = UNSET
 
 
 class ServiceSpecificRequest(QueryOptions, frozen=True, gc=False):
@@ -91,6 +93,8 @@ class ServiceSpecificRequest(QueryOptions, frozen=True, gc=False):
     merge_central_config: bool | UnsetType = UNSET
     with_failover: bool | UnsetType = UNSET
     """Asks `Health.ServiceNodes` where DNS should fail over to. Consul ignores it."""
+    service_kind: str | UnsetType = UNSET
+    peer_name: str | UnsetType = UNSET
 
 
 class ServiceDumpRequest(QueryOptions, frozen=True, gc=False):
@@ -102,6 +106,7 @@ class ServiceDumpRequest(QueryOptions, frozen=True, gc=False):
     source: QuerySource = QuerySource()
     mesh_since: Uint64 | None = None
     """Asks only for instances in the mesh whose service has changed after this index. Consul ignores it."""
+    peer_name: str | UnsetType = UNSET
 
 
 class ChecksInStateRequest(QueryOptions, frozen=True, gc=False):
@@ -111,3 +116,4 @@ class ChecksInStateRequest(QueryOptions, frozen=True, gc=False):
     node_meta_filters: dict[str, str] | None = None
     state: str = ""
     source: QuerySource = QuerySource()
+    peer_name: str | UnsetType = UNSET

@@ -42,6 +42,7 @@ from proconsul.runtime.time_limit import TimeLimit, wait_for_event
 from proconsul.util import defaults
 from proconsul.util.errors import ProconsulError
 from proconsul.util.synchronous import WOULD_WAIT, run_synchronously
+from proconsul.util.unsupported import PEERING
 
 if TYPE_CHECKING:
     from proconsul.net.stream import PeerInfo
@@ -381,6 +382,8 @@ class Forwarder:
             return
 
     async def _handle(self, endpoint: Endpoint, request: Any, call: Call) -> Any:
+        if endpoint.method.is_read and getattr(request, "peer_name", ""):
+            raise errors.DomainError(PEERING)  # local rows must not pass for those of a peer
         timer = _TIMERS.get(endpoint.method)
         started = time.perf_counter()  # `timing.timed` would cost every write a generator
         limit_s = endpoint.cost.computing_s

@@ -180,11 +180,12 @@ OPERATOR_AUTOPILOT_GET_CONFIGURATION = Method(
 OPERATOR_AUTOPILOT_SET_CONFIGURATION = _write(
     "Operator.AutopilotSetConfiguration", op.AutopilotSetConfigRequest, bool
 )
-OPERATOR_USAGE = Method("Operator.Usage", o.DCSpecificRequest, op.Usage)
+OPERATOR_USAGE = Method("Operator.Usage", op.UsageRequest, op.Usage)
 # Not a read, because only the leader tracks health. A stale response would be wrong.
 OPERATOR_SERVER_HEALTH = _write(
     "Operator.ServerHealth", o.DCSpecificRequest, ap.OperatorHealthReply
 )
+OPERATOR_AUTOPILOT_STATE = _write("Operator.AutopilotState", o.DCSpecificRequest, ap.AutopilotState)
 # For writes to ACLs, the request decides whether they go to the primary (`Endpoint.prepare`).
 ACL_BOOTSTRAP_TOKENS = _write("ACL.BootstrapTokens", r.ACLBootstrapRequest, t.ACLToken)
 ACL_TOKEN_READ = Method("ACL.TokenRead", r.ACLTokenGetRequest, r.ACLTokenResponse)
@@ -269,6 +270,20 @@ INTERNAL_IMPLICIT_UPSTREAMS = Method(
 )
 INTERNAL_ASSIGN_VIRTUAL_IPS = _write(
     "Internal.AssignVirtualIPs", vip.ManualVIPsRequest, vip.ManualVIPsResponse
+)
+INTERNAL_INTENTION_UPSTREAMS = Method(
+    "Internal.IntentionUpstreams", o.ServiceSpecificRequest, c.IndexedServiceList
+)
+INTERNAL_INTENTION_DESTINATIONS = Method(
+    "Internal.IntentionUpstreamsDestination", o.ServiceSpecificRequest, c.IndexedServiceList
+)
+INTERNAL_SERVICE_GATEWAYS = Method(
+    "Internal.ServiceGateways", o.ServiceSpecificRequest, c.IndexedCheckServiceNodes
+)
+# The lists in these two responses are always empty, since there are no cluster peers.
+INTERNAL_PEERED_UPSTREAMS = Method("Internal.PeeredUpstreams", o.DCSpecificRequest, o.QueryMeta)
+INTERNAL_EXPORTED_SERVICES = Method(
+    "Internal.ExportedPeeredServices", o.DCSpecificRequest, o.QueryMeta
 )
 INTERNAL_NEAREST_DATACENTERS = Method(
     "Internal.NearestDatacenters", o.DCSpecificRequest, list[Neighbor]

@@ -63,6 +63,12 @@ ELSEWHERE = {
     "Operator.FollowPrimary",
     "Operator.TransferLeader",
     "Operator.Usage",
+    "Operator.AutopilotState",
+    "Internal.IntentionUpstreams",
+    "Internal.IntentionUpstreamsDestination",
+    "Internal.ServiceGateways",
+    "Internal.PeeredUpstreams",
+    "Internal.ExportedPeeredServices",
     "Internal.Certificates",
 }
 """Methods without vectors; README.md says why."""

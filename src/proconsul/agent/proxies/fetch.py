@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from proconsul.agent.mesh.leaf_request import LeafRequest
 from proconsul.agent.proxies.patterns import usable_chain
-from proconsul.agent.proxies.queries import ProxyQuery
+from proconsul.agent.proxies.queries import WAIT_NS, ProxyQuery
 from proconsul.domain import catalog, mesh_requests
 from proconsul.domain.acl.requests import ACLTokenGetRequest
 from proconsul.domain.acl.types import ID_SECRET
@@ -25,6 +25,7 @@ from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.errors import QUERY_NOT_FOUND
 from proconsul.domain.gateways import GatewayService
 from proconsul.domain.intention import MATCH_DESTINATION
+from proconsul.domain.intention_permissions import provider_names
 from proconsul.domain.mesh_rules import gateway_mode_of, is_terminating, without_ignored_checks
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest, ServiceSpecificRequest
 from proconsul.domain.prepared_query import PreparedQueryExecuteRequest
@@ -42,6 +43,8 @@ from proconsul.util.gocase import go_lower
 
 POLL_S = 2.0
 """Prepared queries cannot block."""
+PROVIDERS_WAIT_NS = 10_000_000_000
+"""How long a changed `jwt-provider` may take to arrive from servers of Consul."""
 UNKNOWN_KIND_S = 60.0
 """How often servers of Consul 1.8 are asked for a later kind of entry, since they may be replaced."""
 
@@ -95,11 +98,20 @@ async def access(query: ProxyQuery, service: str, default_allows: bool) -> Servi
     response = await query.next(methods.INTENTION_MATCH, request, allow_stale=query.value is None)
     if not response.matches:
         raise ProconsulError("the response has no list of intentions")
-    allowed = access_of(
-        response.matches[0] or (),
-        default_allows=default_allows,
-        providers=response.jwt_providers or (),
-    )
+    intentions, providers = response.matches[0] or (), response.jwt_providers or ()
+    named = {name for row in intentions for name in provider_names(row.jwt, row.permissions or ())}
+    query.wait_ns = WAIT_NS
+    if (
+        named and not providers
+    ):  # Consul's servers do not send them along, or wake this query for them
+        query.wait_ns = PROVIDERS_WAIT_NS
+        listing = mesh_requests.ConfigEntryQuery(kind=kinds.JWT_PROVIDER, allow_stale=True)
+        providers = tuple(
+            row
+            for row in (await query.call(methods.CONFIG_ENTRY_LIST, listing)).entries
+            if isinstance(row, kinds.JWTProviderConfigEntry) and row.name in named
+        )
+    allowed = access_of(intentions, default_allows=default_allows, providers=providers)
     return replace(allowed, removed_datacenters=response.removed_datacenters or ())
 
 

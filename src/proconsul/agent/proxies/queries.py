@@ -109,6 +109,8 @@ class ProxyQuery:
         """The newest result; None before the first."""
         self.index = 0
         """The index of the newest result; 0 if the next request must not block."""
+        self.wait_ns = WAIT_NS
+        """How long the next request may block."""
         self.is_settled = False
         """True once proxies should not wait for the first result any more."""
         self.is_token_unknown = False
@@ -149,7 +151,10 @@ class ProxyQuery:
         if getattr(request, "datacenter", "") not in ("", self.datacenter):
             self.make_optional()
         blocking = replace(
-            request, min_query_index=self.index, max_query_time_ns=WAIT_NS, allow_stale=allow_stale
+            request,
+            min_query_index=self.index,
+            max_query_time_ns=self.wait_ns,
+            allow_stale=allow_stale,
         )
         response = await self.call(method, blocking)
         if not response.index:  # servers return 0 immediately if the token may not see a service

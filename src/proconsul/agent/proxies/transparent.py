@@ -2,21 +2,30 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable, Iterator
 from ipaddress import ip_address
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from proconsul.agent.proxies import fetch
 from proconsul.agent.proxies.inputs import ProxyInputs
 from proconsul.agent.proxies.queries import ProxyQuery
 from proconsul.agent.proxies.upstreams import Upstreams
 from proconsul.domain.catalog import (
     OUTBOUND_PORT,
     PERMISSIVE,
+    TRANSPARENT,
     NodeService,
     TransparentProxyConfig,
+    Upstream,
 )
+from proconsul.domain.config_entries.kinds import WILDCARD
+from proconsul.domain.config_entries.messages import ServiceConfigResponse
+from proconsul.domain.config_entries.resolve import merged_upstream
+from proconsul.domain.mesh_requests import ServiceConfigRequest
+from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.domain.virtual_ips import (
     RESERVED_NETWORKS,
     ImplicitUpstream,
@@ -28,6 +37,7 @@ from proconsul.envoy.transparent import OUTBOUND_LISTENER, Dialed, Interception,
 from proconsul.envoy.upstreams import ResolvedUpstream, UpstreamTarget
 from proconsul.rpc import methods
 from proconsul.util.address import is_ip
+from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps
 
 TAGGED_MAX, DIRECT_MAX = 32, 1024
@@ -40,6 +50,8 @@ class _Allowed(NamedTuple):
     upstreams: tuple[ImplicitUpstream, ...] = ()
     mesh_destinations_only: bool = True
     mutual_tls_mode: str = ""
+    is_from_consul: bool = False
+    """True if the server lacks our query, so that Consul's queries have to be combined."""
 
 
 class _Claim(NamedTuple):
@@ -56,8 +68,61 @@ async def allowed_upstreams(query: ProxyQuery, service: str, gateway_mode: str) 
     """Waits for a change of intentions, addresses or config entries."""
     request = ImplicitUpstreamsRequest(service_name=service, gateway_mode=gateway_mode)
     is_first = query.value is None  # a follower that is cut off would keep permissive mode on
-    found = await query.next(methods.INTERNAL_IMPLICIT_UPSTREAMS, request, allow_stale=is_first)
+    if query.value and query.value.is_from_consul:
+        await asyncio.sleep(fetch.UNKNOWN_KIND_S)
+    try:
+        found = await query.next(methods.INTERNAL_IMPLICIT_UPSTREAMS, request, allow_stale=is_first)
+    except ProconsulError as error:
+        if "rpc: can't find" not in str(error):
+            raise
+        query.index = 0
+        return _Allowed(is_from_consul=True)
     return _Allowed(found.upstreams, found.mesh_destinations_only, found.mutual_tls_mode)
+
+
+async def intention_upstreams(query: ProxyQuery, service: str, external: bool) -> list[str]:
+    """Returns the names that a service may call: in the mesh, or those with a `Destination`."""
+    method = (
+        methods.INTERNAL_INTENTION_DESTINATIONS
+        if external
+        else methods.INTERNAL_INTENTION_UPSTREAMS
+    )
+    found = await query.next(method, ServiceSpecificRequest(service_name=service))
+    return sorted(row.name for row in found.services or ())
+
+
+async def central_config(query: ProxyQuery, service: str) -> ServiceConfigResponse:
+    """Returns the settings of a transparent proxy, with the overrides and the defaults of its upstreams."""
+    request = ServiceConfigRequest(name=service, mode=TRANSPARENT, upstream_service_names=None)
+    found = await query.next(
+        methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, request, allow_stale=query.value is None
+    )
+    return replace(found, index=0, last_contact_ns=0)
+
+
+def _allowed(service: str, mode: str, inputs: ProxyInputs) -> _Allowed | None:
+    allowed = inputs.get(allowed_upstreams, service, mode)
+    if allowed is None or not allowed.is_from_consul:
+        return allowed
+    internal, external = (inputs.get(intention_upstreams, service, flag) for flag in (False, True))
+    central, mesh = inputs.get(central_config, service), inputs.get(fetch.mesh)
+    if internal is None or external is None or central is None or mesh is None:
+        return None
+    configs, destinations = central.configs_by_name(), inputs.get(fetch.destinations) or {}
+    if mode != central.mesh_gateway.mode:  # the sidecar's own mode wins over the defaults
+        configs[WILDCARD] = {**(configs.get(WILDCARD) or {}), "mesh_gateway": None}
+    upstreams = []
+    for name in sorted({*internal, *external}):
+        config = configs.get(name, configs.get(WILDCARD)) or {}
+        if name in destinations:  # it has no chain, which would know the protocol
+            config = {"protocol": inputs.get(fetch.protocol, name)} | config
+        settings = merged_upstream(Upstream(destination_name=name), mode, config)
+        upstreams.append(ImplicitUpstream(settings, destination=destinations.get(name)))
+    return _Allowed(
+        tuple(upstreams),
+        mesh.transparent_proxy.mesh_destinations_only,
+        central.mutual_tls_mode or "",
+    )
 
 
 def collect_transparent(
@@ -66,7 +131,9 @@ def collect_transparent(
     """Returns how the sidecar treats redirected connections in both directions."""
     proxy, claims = sidecar.proxy, list[_Claim]()
     service, mode = proxy.destination_service_name, proxy.mesh_gateway.mode
-    allowed = inputs.get_section(OUTBOUND_LISTENER, allowed_upstreams, service, mode) or _Allowed()
+    with inputs.section(OUTBOUND_LISTENER) as section:
+        section.value = _allowed(service, mode, inputs)
+    allowed = section.value or _Allowed()
     for implicit in allowed.upstreams:
         with inputs.section(f"the upstream {implicit.settings.destination_name}") as section:
             section.value = list(_claims(implicit, collector, inputs))
@@ -102,7 +169,9 @@ def _claims(
         return
     upstream, local = collector.collect(wanted), collector.local_instances(name)
     if upstream is not None:
-        for address in implicit.addresses:
+        chain = upstream.chain
+        in_chain = (*(chain.auto_virtual_ips or ()), *(chain.manual_virtual_ips or ()))
+        for address in implicit.addresses or in_chain:
             yield _Claim(Dialed(address), name, upstream, is_assigned=True)
         for address in _limited(local.virtual, TAGGED_MAX, name, inputs):
             yield _Claim(_dialed(address), name, upstream)

@@ -21,6 +21,7 @@ from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.names import service_sni, trust_domain_of
 from proconsul.envoy.tls import Trust
 from proconsul.envoy.upstreams import ResolvedUpstream, UpstreamTarget
+from proconsul.util.unsupported import PEERING
 
 
 class Upstreams:
@@ -56,6 +57,12 @@ class Upstreams:
             return None
         targets, renamed = {}, {}
         for key, target in (chain.targets or {}).items():
+            if target.peer:  # the local service of that name must not get its calls
+                name = f"{target.service}.{DEFAULT_NAMESPACE}.{target.peer}.external.{self._naming_domain}"
+                targets[key] = UpstreamTarget(target.peer, name, name, (), is_routed_by_sni=True)
+                renamed[key] = replace(target, name=name)
+                self._inputs.leave_out(f"the target {key}", PEERING)
+                continue
             found = self._inputs.get(
                 fetch.instances, target.service, target.datacenter, target.subset, True
             )

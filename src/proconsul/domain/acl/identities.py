@@ -24,6 +24,7 @@ from proconsul.domain.acl.types import (
     ACLRole,
     ACLServiceIdentity,
     ACLToken,
+    ACLTokenListStub,
 )
 from proconsul.domain.errors import DomainError
 
@@ -58,6 +59,16 @@ def embedded_policy(token: ACLToken) -> ACLPolicy | None:
     if token.rules or token.type == TYPE_CLIENT:
         return ACLPolicy(name="legacy-policy", rules=token.rules, syntax=_LEGACY)
     return None
+
+
+def is_of_service(token: ACLToken | ACLTokenListStub, service: str) -> bool:
+    """Returns True if the token itself has the identity or the templated policy of a service."""
+    return any(
+        identity.service_name == service for identity in token.service_identities or ()
+    ) or any(
+        (policy.template_name, policy.name) == (SERVICE_TEMPLATE, service)
+        for policy in token.templated_policies or ()
+    )
 
 
 def has_links(token: ACLToken) -> bool:

@@ -42,6 +42,7 @@ class ACLTokenGetRequest(_Read, frozen=True, gc=False):
 
     token_id: str = ""
     token_id_type: str = ""
+    expanded: bool | UnsetType = UNSET
 
 
 class ACLTokenDeleteRequest(_Write, frozen=True, gc=False):
@@ -56,6 +57,7 @@ class ACLTokenListRequest(_Read, frozen=True, gc=False):
     policy: str = ""
     role: str = ""
     auth_method: str = ""
+    service_name: str | UnsetType = UNSET
 
 
 class ACLTokenListResponse(QueryMeta, frozen=True, gc=False):
@@ -72,6 +74,12 @@ class ACLTokenResponse(QueryMeta, frozen=True, gc=False):
     token: t.ACLToken | None = None
     redacted: bool = False
     source_datacenter: str = ""
+    expanded_policies: list[t.ACLPolicy] | UnsetType | None = UNSET
+    """This and the following fields are only set on request."""
+    expanded_roles: list[t.ACLRole] | UnsetType | None = UNSET
+    agent_acl_default_policy: str | UnsetType = UNSET
+    agent_acl_down_policy: str | UnsetType = UNSET
+    resolved_by_agent: str | UnsetType = UNSET
 
 
 class ACLTokenBatchResponse(QueryMeta, frozen=True, gc=False):

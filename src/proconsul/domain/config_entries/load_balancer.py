@@ -13,8 +13,8 @@ RING_SIZE_MAX = 8 << 20
 """Envoy's limit, and its default for the maximum."""
 MINIMUM_RING_SIZE_MAX, CHOICE_COUNT_MAX = 1 << 18, 1024
 """Callers and shared gateways spend memory on each entry of a ring, and time on each choice of a request."""
-_HASHING = ("ring_hash", "maglev")
-_POLICIES = ("round_robin", "least_request", "random", *_HASHING)
+HASH_POLICIES = ("ring_hash", "maglev")
+_POLICIES = ("round_robin", "least_request", "random", *HASH_POLICIES)
 _FIELDS = ("header", "cookie", "query_parameter")
 
 
@@ -86,7 +86,7 @@ class LoadBalancer(GoStruct, frozen=True, gc=False):
     @property
     def is_hash_based(self) -> bool:
         """True if equal requests go to the same instance."""
-        return self.policy in _HASHING
+        return self.policy in HASH_POLICIES
 
     def problems(self) -> Iterator[str]:
         """Yields Consul's errors, and errors for values that Envoy would reject."""

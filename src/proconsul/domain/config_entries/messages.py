@@ -11,6 +11,7 @@ from typing import Any, Self
 
 import msgspec
 from msgspec import UNSET, Raw, UnsetType, field
+from msgspec.structs import asdict
 from typing_extensions import override
 
 from proconsul.domain.access_logs import AccessLogs
@@ -26,12 +27,13 @@ from proconsul.domain.base import (
 )
 from proconsul.domain.catalog import ExposeConfig, MeshGatewayConfig, TransparentProxyConfig
 from proconsul.domain.config_entries import kinds as c
+from proconsul.domain.config_entries.destination import DestinationConfig
 from proconsul.domain.config_entries.entry import ConfigEntryError
 from proconsul.domain.config_entries.forms import make
 from proconsul.domain.decoding import (
     decode_large,
 )
-from proconsul.domain.mesh_requests import ServiceId
+from proconsul.domain.mesh_requests import PeeredServiceName, ServiceId
 from proconsul.domain.options import QueryMeta
 from proconsul.domain.unknown_fields import decode_whole, used_paths
 from proconsul.util.errors import WireError
@@ -263,9 +265,17 @@ class UpstreamConfig(GoStruct, frozen=True, gc=False):
     config: dict[str, Any] | None = None
 
 
-class _ServiceConfigBody(QueryMeta, frozen=True):
+class NamedUpstreamConfig(GoStruct, frozen=True, gc=False):
+    """Today's form of `UpstreamConfig`. The name `*` has the defaults for transparent proxies."""
+
+    upstream: PeeredServiceName = PeeredServiceName()
+    config: dict[str, Any] | None = None
+
+
+class _ServiceConfigBody(QueryMeta, frozen=True, gc=False):
     proxy_config: dict[str, Any] | None = None
-    upstream_configs: dict[str, dict[str, Any]] | None = None
+    upstream_configs: Any = None
+    """Today a list of `NamedUpstreamConfig`. Before Consul 1.7, it was a map of the configs by name."""
     upstream_id_configs: list[UpstreamConfig] | None = field(default=None, name="UpstreamIDConfigs")
     mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
     expose: ExposeConfig = ExposeConfig()
@@ -273,30 +283,28 @@ class _ServiceConfigBody(QueryMeta, frozen=True):
     mode: str | UnsetType = UNSET
     transparent_proxy: TransparentProxyConfig | UnsetType = UNSET
     mutual_tls_mode: str | UnsetType = UNSET
+    destination: DestinationConfig | UnsetType = UNSET
+    meta: dict[str, str] | UnsetType | None = UNSET
 
 
-class ServiceConfigResponse(_Response, frozen=True, gc=False):
+class ServiceConfigResponse(_ServiceConfigBody, SelfMarshalled, frozen=True, gc=False):
     """The settings of a service's proxy and its upstreams, as config entries define them."""
 
-    proxy_config: dict[str, Any] | None = None
-    upstream_configs: dict[str, dict[str, Any]] | None = None
-    upstream_id_configs: list[UpstreamConfig] | None = None
-    mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
-    expose: ExposeConfig = ExposeConfig()
-    access_logs: AccessLogs | UnsetType = UNSET
-    mode: str | UnsetType = UNSET
-    transparent_proxy: TransparentProxyConfig | UnsetType = UNSET
-    mutual_tls_mode: str | UnsetType = UNSET
+    def configs_by_name(self) -> dict[str, dict[str, Any] | None]:
+        """Returns the settings of the upstreams, except for those of cluster peers."""
+        if not isinstance(self.upstream_configs, list):
+            return {row.upstream.id: row.config for row in self.upstream_id_configs or ()}
+        local = (row for row in self.upstream_configs if not row.upstream.peer)
+        return {row.upstream.service_name.name: row.config for row in local}
 
     @override
     def to_wire(self) -> bytes:
-        body = _ServiceConfigBody(
-            **{name: getattr(self, name) for name in _ServiceConfigBody.__struct_fields__}
-        )
-        return _as_byte_field([encode(body)])
+        return _as_byte_field([encode(_ServiceConfigBody(**asdict(self)))])
 
     @classmethod
     @override
     def from_wire(cls, data: bytes | memoryview) -> Self:
-        body = decode(bytes_of(Raw(data)), _ServiceConfigBody)
-        return cls(**{name: getattr(body, name) for name in _ServiceConfigBody.__struct_fields__})
+        fields = asdict(decode(bytes_of(Raw(data)), _ServiceConfigBody))
+        if isinstance(rows := fields["upstream_configs"], list):
+            fields["upstream_configs"] = decode(encode(rows), list[NamedUpstreamConfig])
+        return cls(**fields)

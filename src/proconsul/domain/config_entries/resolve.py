@@ -16,18 +16,24 @@ from proconsul.domain.access_logs import AccessLogs
 from proconsul.domain.bounds import REPEATED_BYTES_MAX, size_of, too_long
 from proconsul.domain.catalog import (
     CONNECT_PROXY,
+    TRANSPARENT,
     ConnectProxyConfig,
     MeshGatewayConfig,
     NodeService,
+    ServiceName,
     TransparentProxyConfig,
     Upstream,
 )
 from proconsul.domain.config_entries import kinds as c
-from proconsul.domain.config_entries.messages import ServiceConfigResponse, UpstreamConfig
+from proconsul.domain.config_entries.messages import (
+    NamedUpstreamConfig,
+    ServiceConfigResponse,
+    UpstreamConfig,
+)
 from proconsul.domain.config_entries.proxy_defaults import default_protocol
 from proconsul.domain.config_entries.upstream_config import UpstreamConfiguration, as_config
 from proconsul.domain.errors import DomainError
-from proconsul.domain.mesh_requests import ServiceConfigRequest, ServiceId
+from proconsul.domain.mesh_requests import PeeredServiceName, ServiceConfigRequest, ServiceId
 from proconsul.util.gocase import go_lower
 
 Find: TypeAlias = Callable[[str, str], Any]
@@ -55,6 +61,8 @@ def request_for(service: NodeService) -> ServiceConfigRequest:
     return ServiceConfigRequest(
         name=proxy.destination_service_name or service.service,
         upstream_ids=upstreams or None,
+        upstream_service_names=[PeeredServiceName(ServiceName(row.id)) for row in upstreams]
+        or UNSET,
         mesh_gateway=proxy.mesh_gateway if proxy.mesh_gateway.mode else UNSET,
     )
 
@@ -64,8 +72,14 @@ def resolve(request: ServiceConfigRequest, find: Find) -> dict[str, Any]:
     proxy = find(c.PROXY_DEFAULTS, c.PROXY_CONFIG_GLOBAL) or c.ProxyConfigEntry()
     service = find(c.SERVICE_DEFAULTS, request.name) or c.ServiceConfigEntry()
     central = service.upstream_config or UpstreamConfiguration()
-    upstreams = _upstream_configs(request, central, default_protocol(proxy), find)
-    fields = _overlaid(proxy, service)
+    fields, protocol = _overlaid(proxy, service), default_protocol(proxy)
+    if request.upstream_service_names is not UNSET and not request.upstream_ids:
+        return fields | {
+            "upstream_configs": _named_configs(request, central, protocol, find, fields) or None,
+            "destination": service.destination or UNSET,
+            "meta": service.meta,
+        }
+    upstreams = _upstream_configs(request, central, protocol, find)
     if request.upstream_ids:
         by_id = [UpstreamConfig(ServiceId(name), config) for name, config in upstreams.items()]
         return {**fields, "upstream_id_configs": by_id or None}
@@ -106,6 +120,37 @@ def _transparent(
     return TransparentProxyConfig(port, is_direct) if port or is_direct else UNSET
 
 
+def _named_configs(
+    request: ServiceConfigRequest,
+    central: UpstreamConfiguration,
+    global_protocol: Any,
+    find: Find,
+    fields: dict[str, Any],
+) -> list[NamedUpstreamConfig]:
+    """Returns today's form. Agents take the gateway mode of an upstream only from here.
+
+    It also has all overrides and the defaults, because transparent proxies do not name their upstreams.
+    """
+    asked = request.upstream_service_names or ()
+    if not asked and TRANSPARENT not in (request.mode, fields["mode"]):
+        return []
+    names = [row.service_name.name for row in asked if not row.peer]
+    names += (override.name for override in central.overrides or ())
+    configs = _upstream_configs(replace(request, upstreams=names), central, global_protocol, find)
+    configs |= _upstream_configs(replace(request, upstreams=[c.WILDCARD]), central, None, find)
+    mode = (request.mesh_gateway and request.mesh_gateway.mode) or fields["mesh_gateway"].mode
+    common = {"mesh_gateway": {"mode": mode}} if mode else {}
+    if problem := too_long(
+        "MeshGateway in all upstreams", len(mode) * len(names), REPEATED_BYTES_MAX
+    ):
+        raise DomainError(problem)
+    return [
+        NamedUpstreamConfig(PeeredServiceName(ServiceName(name)), config)
+        for name in dict.fromkeys((*names, c.WILDCARD))
+        if (config := common | configs.get(name, {}))
+    ]
+
+
 def _upstream_configs(
     request: ServiceConfigRequest, central: UpstreamConfiguration, global_protocol: Any, find: Find
 ) -> dict[str, dict[str, Any]]:
@@ -137,10 +182,12 @@ def merged(service: NodeService, defaults: ServiceConfigResponse | None) -> Node
         return service
     proxy = service.proxy
     mode = proxy.mesh_gateway.mode or defaults.mesh_gateway.mode
-    by_name = {row.upstream.id: row.config for row in defaults.upstream_id_configs or ()}
+    by_name = defaults.configs_by_name()
     upstreams = proxy.upstreams
     if upstreams:
-        upstreams = [_upstream(up, mode, by_name.get(up.destination_name)) for up in upstreams]
+        upstreams = [
+            merged_upstream(up, mode, by_name.get(up.destination_name)) for up in upstreams
+        ]
     expose = replace(
         proxy.expose,
         checks=proxy.expose.checks or defaults.expose.checks,
@@ -181,11 +228,13 @@ def central_upstreams(
     return merged(sidecar, defaults).proxy.upstreams or []
 
 
-def _upstream(up: Upstream, mode: str, config: dict[str, Any] | None) -> Upstream:
+def merged_upstream(up: Upstream, mode: str, config: dict[str, Any] | None) -> Upstream:
+    """Returns an upstream completed by its central `config`, and by the gateway mode of its proxy."""
     if up.destination_type not in _SERVICE:
         return up
     config = dict(config or {})
-    mode = config.pop("mesh_gateway", {}).get("mode") or mode
+    if isinstance(central := config.pop("mesh_gateway", None), dict):
+        mode = central.get("mode") or central.get("Mode") or mode
     for block in ("limits", "passive_health_check"):  # 0 is a value in them, so they are not filled
         if block in (up.config or ()):
             config.pop(block, None)

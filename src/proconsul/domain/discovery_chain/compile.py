@@ -11,7 +11,7 @@ from typing import TypeAlias
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from proconsul.domain.catalog import MeshGatewayConfig
+from proconsul.domain.catalog import MeshGatewayConfig, TransparentProxyConfig
 from proconsul.domain.config_entries.headers import merge_headers
 from proconsul.domain.config_entries.kinds import (
     DEFAULT_NAMESPACE,
@@ -19,6 +19,7 @@ from proconsul.domain.config_entries.kinds import (
     ServiceResolverSubset,
     ServiceSplit,
 )
+from proconsul.domain.config_entries.load_balancer import HASH_POLICIES
 from proconsul.domain.config_entries.service_splitter import normal_weight
 from proconsul.domain.discovery_chain import types as t
 from proconsul.domain.discovery_chain.graph import (
@@ -53,10 +54,11 @@ def compile_chain(request: t.CompileRequest, entries: t.ChainEntries) -> t.Compi
         entries,
         plain=bool(override) and override not in HTTP_PROTOCOLS,
         cost_max=2 * COST_MAX,  # the leader's check does not count the merging of splits
+        partition=request.partition,
     )
     start = graph.assemble()
     add_nearest(graph, request, entries)
-    splits = _merged_splits(request.service, graph)
+    splits = _merged_splits(request, graph)
     nodes = {
         key: _shown_node(graph.nodes[key], splits.get(key), request, entries)
         for key in sorted(_reachable(start, splits))
@@ -64,7 +66,7 @@ def compile_chain(request: t.CompileRequest, entries: t.ChainEntries) -> t.Compi
     targets = {
         key: _shown_target(graph.targets[key], request, entries) for key in sorted(graph.targets)
     }
-    return t.CompiledDiscoveryChain(
+    chain = t.CompiledDiscoveryChain(
         service_name=request.service,
         namespace=DEFAULT_NAMESPACE,
         datacenter=request.datacenter,
@@ -74,14 +76,31 @@ def compile_chain(request: t.CompileRequest, entries: t.ChainEntries) -> t.Compi
         nodes=nodes,
         targets=targets,
     )
+    if not request.partition:
+        return chain
+    for key in splits.keys() & nodes.keys():  # the routes of a splitter need the policy for hashing
+        balancers = (nodes[split.next_node].load_balancer for split in splits[key])
+        hashing = (found for found in balancers if found and found.policy in HASH_POLICIES)
+        if balancer := next(hashing, None):
+            graph.spend_on_copy(balancer)
+            nodes[key] = replace(nodes[key], load_balancer=balancer)
+    first, defaults = nodes[start.key].resolver, entries.service(request.service)
+    return replace(
+        chain,
+        partition=request.partition,
+        default=bool(first and first.default and targets[first.target].service == request.service),
+        service_meta=defaults.meta if defaults else None,
+    )
 
 
-def _merged_splits(service: str, graph: Graph) -> Splits:
+def _merged_splits(request: t.CompileRequest, graph: Graph) -> Splits:
     """Returns the splits of all splitters, merged so that none leads to another splitter."""
     splits = {
         node.key: [
             t.DiscoverySplit(
-                normal_weight(split.weight), key, split if split.changes_headers else UNSET
+                normal_weight(split.weight),
+                key,
+                split if request.partition or split.changes_headers else UNSET,
             )
             for split, key in node.splits
         ]
@@ -98,7 +117,7 @@ def _merged_splits(service: str, graph: Graph) -> Splits:
                 count, changed = count + more, True
                 if len(own) + more > SPLITS_MAX or count > MERGED_SPLITS_MAX:
                     raise ChainError(
-                        f"discovery chain {go_quote(service)} splits requests into more than "
+                        f"discovery chain {go_quote(request.service)} splits requests into more than "
                         f"{SPLITS_MAX} parts"
                     )
                 splits[key] = _merged(own, splits, graph)
@@ -113,7 +132,8 @@ def _merged(own: list[t.DiscoverySplit], splits: Splits, graph: Graph) -> list[t
             merged.append(split)
         for inner in splits.get(split.next_node, ()):
             weight = normal_weight(split.weight * inner.weight / 100)
-            if definition := _merged_headers(split.definition, inner.definition):
+            definition = _merged_headers(split.definition, inner.definition)
+            if definition and definition.changes_headers:
                 graph.spend_on_copy(definition)
             merged.append(t.DiscoverySplit(weight, inner.next_node, definition))
             graph.spend(len(inner.next_node) // 4)  # the response repeats the key
@@ -174,11 +194,12 @@ def _shown_failover(node: Node) -> t.DiscoveryFailover | None:
 def _shown_target(
     target: Target, request: t.CompileRequest, entries: t.ChainEntries
 ) -> t.DiscoveryTarget:
-    subsets = (entries.resolver(target.service) or NO_RESOLVER).subsets or {}
-    name = f"{target.id}.internal.{request.trust_domain}"
+    resolver = entries.resolver(target.service) or NO_RESOLVER
+    labels = (target.subset, target.service, target.namespace, target.datacenter)
+    name = f"{'.'.join(filter(None, labels))}.internal.{request.trust_domain}"
     external_sni = _external_sni(target, entries)
     mode = _gateway_mode(target, request, entries)
-    return t.DiscoveryTarget(
+    shown = t.DiscoveryTarget(
         id=target.id,
         service=target.service,
         service_subset=target.subset,
@@ -187,11 +208,23 @@ def _shown_target(
         mesh_gateway=MeshGatewayConfig(
             "" if mode is None else request.override_mesh_gateway or mode
         ),
-        subset=subsets.get(target.subset, ServiceResolverSubset()),
+        subset=(resolver.subsets or {}).get(target.subset, ServiceResolverSubset()),
         external=bool(external_sni),
         sni=external_sni or name,
         name=name,
         round_trip_ms=target.neighbor.round_trip_ms if target.neighbor else UNSET,
+    )
+    if not request.partition:
+        return shown
+    layers = () if external_sni else filter(None, (entries.service(target.service), entries.proxy))
+    is_direct = any(
+        row.transparent_proxy and row.transparent_proxy.dialed_directly for row in layers
+    )
+    return replace(
+        shown,
+        partition=request.partition,
+        connect_timeout_ns=max(request.override_connect_timeout_ns, 0) or _timeout_ns(resolver),
+        transparent_proxy=TransparentProxyConfig(dialed_directly=is_direct),
     )
 
 
@@ -202,7 +235,9 @@ def _external_sni(target: Target, entries: t.ChainEntries) -> str:
 
 def _gateway_mode(target: Target, request: t.CompileRequest, entries: t.ChainEntries) -> str | None:
     """Returns the gateway mode that config entries set for a target; None if it needs no gateway."""
-    if target.datacenter == request.use_datacenter or _external_sni(target, entries):
+    # In today's form, local targets have a mode too, and proxies ignore it.
+    is_local = target.datacenter == request.use_datacenter and not request.partition
+    if is_local or _external_sni(target, entries):
         return None
     defaults, proxy = entries.service(target.service), entries.proxy
     own = "" if defaults is None else defaults.mesh_gateway.mode

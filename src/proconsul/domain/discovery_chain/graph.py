@@ -53,16 +53,22 @@ class ChainTooLargeError(ChainError):
 class Target:
     """The instances of a service in one datacenter. `id` is Consul's name for it."""
 
-    __slots__ = ("datacenter", "id", "namespace", "neighbor", "service", "subset")
+    __slots__ = ("datacenter", "id", "namespace", "neighbor", "partition", "service", "subset")
 
-    def __init__(self, service: str, subset: str, namespace: str, datacenter: str) -> None:
-        self.service, self.subset = service, subset
+    def __init__(
+        self, service: str, subset: str, namespace: str, datacenter: str, partition: str = ""
+    ) -> None:
+        self.service, self.subset, self.partition = service, subset, partition
         self.namespace, self.datacenter = namespace, datacenter
         self.neighbor: Neighbor | None = None
         """Only set if a `service-failover` entry has added the target."""
-        self.id = f"{service}.{namespace}.{datacenter}"
+        self.id = f"{_qualified(service, namespace, partition)}.{datacenter}"
         if subset:
             self.id = f"{subset}.{self.id}"
+
+
+def _qualified(service: str, namespace: str, partition: str) -> str:
+    return f"{service}.{namespace}.{partition}" if partition else f"{service}.{namespace}"
 
 
 class Node:
@@ -101,7 +107,9 @@ class Graph:
         *,
         plain: bool = False,
         cost_max: int = sys.maxsize,
+        partition: str = "",
     ) -> None:
+        self._partition = partition
         self._service, self._datacenter, self._entries = service, datacenter, entries
         self._plain, self._cost_max = plain, cost_max
         self.cost = 0
@@ -156,7 +164,7 @@ class Graph:
             router, self.is_reduced = None, True
         if router is None:
             return self._split_or_resolve(self._service)
-        node, routes = Node(ROUTER, f"{router.name}.{DEFAULT_NAMESPACE}"), []
+        node, routes = Node(ROUTER, _qualified(router.name, DEFAULT_NAMESPACE, self._partition)), []
         self._record_protocol(router.name)
         for route in (*(router.routes or ()), _default_route(router)):
             to = route.destination or ServiceRouteDestination()
@@ -211,7 +219,9 @@ class Graph:
         if self._plain:
             self.is_reduced = True
             return []
-        node = self._splitters[service] = Node(SPLITTER, f"{service}.{DEFAULT_NAMESPACE}")
+        node = self._splitters[service] = Node(
+            SPLITTER, _qualified(service, DEFAULT_NAMESPACE, self._partition)
+        )
         self.nodes[node.key] = node
         node.splits = splits = list[tuple[ServiceSplit, str]]()
         return [(service, iter(splitter.splits or ()), splits)]
@@ -253,7 +263,9 @@ class Graph:
     # -- targets and resolvers
 
     def _target(self, service: str, subset: str = "", namespace: str = "") -> Target:
-        return Target(service, subset, namespace or DEFAULT_NAMESPACE, self._datacenter)
+        return Target(
+            service, subset, namespace or DEFAULT_NAMESPACE, self._datacenter, self._partition
+        )
 
     def _resolve(self, target: Target, *, is_failover: bool = False) -> Node:
         history: dict[str, None] = {}
@@ -336,7 +348,7 @@ def _onward(target: Target, resolver: ServiceResolverConfigEntry) -> Target | No
         if onward.id != target.id:
             return onward
     if not target.subset and resolver.default_subset:
-        return Target(target.service, resolver.default_subset, target.namespace, target.datacenter)
+        return _rewritten(target, ServiceResolverRedirect(service_subset=resolver.default_subset))
     return None
 
 
@@ -349,4 +361,5 @@ def _rewritten(target: Target, to: ServiceResolverRedirect) -> Target:
         to.service_subset or subset,
         to.namespace or target.namespace,
         to.datacenter or target.datacenter,
+        target.partition,
     )

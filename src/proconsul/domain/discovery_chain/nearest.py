@@ -50,7 +50,9 @@ def add_nearest(graph: Graph, request: CompileRequest, entries: ChainEntries) ->
         if home and home.datacenter == request.use_datacenter and _follows_ranking(home, entries):
             node.nearest = []
             for neighbor in ranking:
-                target = Target(home.service, home.subset, home.namespace, neighbor.datacenter)
+                target = Target(
+                    home.service, home.subset, home.namespace, neighbor.datacenter, home.partition
+                )
                 target.neighbor = neighbor
                 graph.targets[target.id] = target
                 node.nearest.append((target.id, neighbor))

@@ -6,10 +6,10 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Annotated, Any, Self
 
-from msgspec import UNSET, Struct, UnsetType
+from msgspec import UNSET, Struct, UnsetType, field
 
 from proconsul.domain.base import GoStruct
-from proconsul.domain.catalog import MeshGatewayConfig
+from proconsul.domain.catalog import MeshGatewayConfig, TransparentProxyConfig
 from proconsul.domain.config_entries.kinds import (
     PROXY_CONFIG_GLOBAL,
     PROXY_DEFAULTS,
@@ -73,7 +73,7 @@ class DiscoverySplit(GoStruct, frozen=True, gc=False):
     weight: Weight = 0.0
     next_node: str = ""
     definition: Later[ServiceSplit] = UNSET
-    """Only set if the split changes headers."""
+    """In the form of Consul 1.8, it is only set if the split changes headers."""
 
 
 class DiscoveryGraphNode(GoStruct, frozen=True, gc=False):
@@ -106,6 +106,11 @@ class DiscoveryTarget(GoStruct, frozen=True, gc=False):
     name: str = ""
     round_trip_ms: int | UnsetType = UNSET
     """Only set for the targets that a `service-failover` entry has added."""
+    partition: Later[str] = UNSET
+    peer: Later[str] = UNSET
+    """Only Consul's servers set it. Such a target has no datacenter, SNI or name."""
+    connect_timeout_ns: LaterDuration = UNSET
+    transparent_proxy: Later[TransparentProxyConfig] = UNSET
 
 
 class CompiledDiscoveryChain(GoStruct, frozen=True, gc=False):
@@ -121,6 +126,12 @@ class CompiledDiscoveryChain(GoStruct, frozen=True, gc=False):
     start_node: str = ""
     nodes: dict[str, DiscoveryGraphNode] | None = None
     targets: dict[str, DiscoveryTarget] | None = None
+    partition: Later[str] = UNSET
+    default: Later[bool] = UNSET
+    """True if no router, splitter or resolver has shaped the chain."""
+    service_meta: Later[dict[str, str]] = UNSET
+    auto_virtual_ips: Later[list[str]] = field(default=UNSET, name="AutoVirtualIPs")
+    manual_virtual_ips: Later[list[str]] = field(default=UNSET, name="ManualVirtualIPs")
 
 
 class DiscoveryChainResponse(QueryMeta, frozen=True, gc=False):
@@ -162,3 +173,5 @@ class CompileRequest(Struct, frozen=True):
     override_connect_timeout_ns: int = 0
     ranking: Sequence[Neighbor] = ()
     """The other datacenters as seen from `use_datacenter`, the nearest first."""
+    partition: str = ""
+    """`default` for today's form of the chain, whose IDs contain it; "" for the form of Consul 1.8."""

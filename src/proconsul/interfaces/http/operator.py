@@ -20,8 +20,9 @@ from proconsul.domain.operator import (
     SnapshotOp,
     SnapshotRequest,
     TransferLeaderRequest,
+    UsageRequest,
 )
-from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
+from proconsul.domain.options import DCSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.errors import HttpError, bad_request, decode_errors
 from proconsul.interfaces.http.options import query_options
@@ -155,16 +156,9 @@ def _state(server: ServerHealth) -> dict[str, Any]:
 
 async def usage(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/operator/usage. With `?global` it covers all datacenters."""
-    request = DCSpecificRequest(**query_options(req, api.config))
+    request = UsageRequest(is_global=req.has("global"), **query_options(req, api.config))
     out = await api.agent.rpc(methods.OPERATOR_USAGE, request)
-    found = dict(out.usage or {})
-    if req.has("global"):
-        for name in (
-            await api.agent.rpc(methods.CATALOG_LIST_DATACENTERS, DatacentersRequest()) or ()
-        ):
-            if name not in found:
-                remote = replace(request, datacenter=name, min_query_index=0)
-                found.update((await api.agent.rpc(methods.OPERATOR_USAGE, remote)).usage or {})
+    found = out.usage or {}
     view = {name: _usage(found[name]) for name in sorted(found)}
     return api.json(req, {"Usage": view}, api.meta(out))
 

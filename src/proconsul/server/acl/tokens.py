@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from proconsul.acl.resolver import ROOTS
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
+from proconsul.domain.acl.identities import is_of_service, linked_policies, valid_policies
 from proconsul.domain.base import NIL
 from proconsul.domain.errors import AclNotFoundError, PermissionDeniedError
 from proconsul.domain.federation import raw_time
@@ -21,6 +22,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.validate import is_uuid
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.checks import (
     links_by_id,
     node_identities,
@@ -63,8 +65,24 @@ class Tokens:
             }
 
         query = self._rows.token_by_accessor if by_accessor else self._rows.token_by_secret
-        return await read(
+        response = await read(
             self._context, request, lambda: query(request.token_id), build, r.ACLTokenResponse
+        )
+        if not request.expanded or (token := response.token) is None:
+            return response
+        ids, settings = [link.id for link in token.roles or ()], self._system.settings
+        roles = (await run_steps(self._rows.by_ids(ROLES, ids))).value
+        linked = (await run_steps(self._rows.by_ids(POLICIES, linked_policies(token, roles)))).value
+        return replace(
+            response,
+            expanded_policies=[
+                *linked,
+                *valid_policies(token, roles, (), self._context.datacenter),
+            ],
+            expanded_roles=roles or None,
+            agent_acl_default_policy=settings.default_policy,
+            agent_acl_down_policy=settings.down_policy,
+            resolved_by_agent=self._context.config.identity.node_name,
         )
 
     def to_listed(self, request: r.ACLTokenListRequest) -> r.ACLTokenListRequest:
@@ -78,6 +96,8 @@ class Tokens:
         require(call.authorizer.acl_read())
 
         def shown(token: t.ACLToken) -> t.ACLTokenListStub | None:
+            if request.service_name and not is_of_service(token, request.service_name):
+                return None
             is_expired = token.is_expired(self._context.unix_ns())
             visible = None if is_expired else _visible(token, call)
             return t.stub_of(visible, t.ACLTokenListStub) if visible else None

@@ -6,19 +6,21 @@ from functools import partial
 
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.catalog import CheckServiceNode
+from proconsul.domain.catalog import TERMINATING_GATEWAY, CheckServiceNode, IndexedCheckServiceNodes
+from proconsul.domain.config_entries.kinds import MESH
 from proconsul.domain.gateways import (
     GatewayService,
     IndexedGatewayServices,
     IndexedServiceDump,
     ServiceInfo,
 )
+from proconsul.domain.mesh_rules import is_terminating
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.filtering import require
+from proconsul.server.acl.filtering import allowed_instances, readable_services, require
 from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import ScanResult
-from proconsul.server.reads import RequestError, Scanner
+from proconsul.server.reads import RequestError, Scanner, read
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, filter_rows, map_rows
 
@@ -75,11 +77,41 @@ class Gateways:
         rows = yield from filter_rows(rows, lambda row: _sees(authorizer, row))
         return QueryResult(index, {"dump": rows or None}, store.catalog.merged(watch, watches))
 
+    async def of_service(
+        self, request: o.ServiceSpecificRequest, call: Call
+    ) -> IndexedCheckServiceNodes:
+        """Returns the terminating gateways of a service, by which Consul's proxies reach a `Destination`."""
+        if not request.service_name or request.service_kind != TERMINATING_GATEWAY:
+            raise RequestError(f"Must provide a service name and the kind {TERMINATING_GATEWAY}")
+        authorizer = call.authorizer
+        require(authorizer.service_read(request.service_name))
+
+        def query() -> Steps[ScanResult]:
+            index, rows, watch = yield from self._context.store.catalog.check_service_nodes(
+                request.service_name, connect=True, readable=readable_services(authorizer)
+            )
+            rows = yield from filter_rows(rows, is_terminating)
+            return QueryResult(
+                index, {"nodes": (yield from allowed_instances(rows, authorizer))}, watch
+            )
+
+        return await self._scanner.scan(
+            "ServiceGateways", request, call, query, IndexedCheckServiceNodes
+        )
+
+    async def of_peers(self, request: o.DCSpecificRequest, _call: Call) -> o.QueryMeta:
+        """Returns no services. Consul's mesh gateways and transparent proxies wait for this response."""
+        query = partial(self._context.store.config_entries.get, MESH, MESH)
+        return await read(self._context, request, query, lambda _: {}, o.QueryMeta)
+
     def endpoints(self) -> list[Endpoint]:
         """The methods of `Catalog` and `Internal` about gateways."""
         return [
             Endpoint(methods.CATALOG_GATEWAY_SERVICES, Cost.ROWS, self.services),
             Endpoint(methods.INTERNAL_GATEWAY_SERVICE_DUMP, Cost.ROWS, self.dump),
+            Endpoint(methods.INTERNAL_SERVICE_GATEWAYS, Cost.ROWS, self.of_service),
+            Endpoint(methods.INTERNAL_PEERED_UPSTREAMS, Cost.POINT, self.of_peers),
+            Endpoint(methods.INTERNAL_EXPORTED_SERVICES, Cost.POINT, self.of_peers),
         ]
 
 

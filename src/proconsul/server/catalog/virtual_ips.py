@@ -17,12 +17,18 @@ from proconsul.domain import intention as ixn
 from proconsul.domain import virtual_ips as v
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.bounds import long_name
-from proconsul.domain.catalog import CONNECT_PROXY, TERMINATING_GATEWAY, TRANSPARENT
+from proconsul.domain.catalog import (
+    CONNECT_PROXY,
+    TERMINATING_GATEWAY,
+    TRANSPARENT,
+    IndexedServiceList,
+    ServiceName,
+)
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.resolve import central_upstreams, resolve
 from proconsul.domain.mesh_requests import IntentionMatchEntry, ServiceConfigRequest
 from proconsul.domain.mesh_rules import allowed_destinations
-from proconsul.domain.options import ServiceSpecificRequest
+from proconsul.domain.options import QueryOptions, ServiceSpecificRequest
 from proconsul.envoy.names import is_valid_sni
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
@@ -32,7 +38,7 @@ from proconsul.server.acl.filtering import require
 from proconsul.server.config_entries.admission import OF_SERVICES, require_for_entries
 from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import ScanResult
-from proconsul.server.reads import RequestError, Scanner, refuse
+from proconsul.server.reads import RequestError, Scanner, meta, refuse
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.gateways import destinations
 from proconsul.state.tables import Tables
@@ -119,6 +125,22 @@ class VirtualIPs:
             return QueryResult(max(index, entries.index, records.index), fields, watch)
 
         return await self._scanner.scan("Of", request, call, query, v.IndexedImplicitUpstreams)
+
+    async def upstream_names(
+        self, request: ServiceSpecificRequest, call: Call, *, external: bool = False
+    ) -> IndexedServiceList:
+        """Returns the same for Consul's proxies: the services in the mesh, or those with a `Destination`."""
+        options = {name: getattr(request, name) for name in QueryOptions.__struct_fields__}
+        found = await self.upstreams(
+            v.ImplicitUpstreamsRequest(service_name=request.service_name, **options), call
+        )
+        names = (
+            row.settings.destination_name
+            for row in found.upstreams
+            if bool(row.destination) == external
+        )
+        services = [ServiceName(name) for name in names if name != request.service_name]
+        return IndexedServiceList(services=services, **meta(self._context, found.index))
 
     def _allowed(
         self, request: v.ImplicitUpstreamsRequest, intentions: ixn.Ranked, authorizer: Authorizer
@@ -215,6 +237,12 @@ def virtual_ips(context: ServerContext) -> Subsystem:
         [
             Endpoint(methods.CATALOG_VIRTUAL_IP, Cost.POINT, addresses.lookup),
             Endpoint(methods.INTERNAL_IMPLICIT_UPSTREAMS, Cost.ROWS, addresses.upstreams),
+            Endpoint(methods.INTERNAL_INTENTION_UPSTREAMS, Cost.ROWS, addresses.upstream_names),
+            Endpoint(
+                methods.INTERNAL_INTENTION_DESTINATIONS,
+                Cost.ROWS,
+                partial(addresses.upstream_names, external=True),
+            ),
             Endpoint(methods.INTERNAL_ASSIGN_VIRTUAL_IPS, Cost.WRITE, addresses.assign),
         ],
         leader_routines={"virtual-ips": addresses.run},

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.domain.bounds import long_name
@@ -77,6 +78,7 @@ class DiscoveryChain:
                 override_protocol=request.override_protocol,
                 override_connect_timeout_ns=request.override_connect_timeout_ns,
                 ranking=self._context.store.metadata.get(RANKING).value or (),
+                partition="" if request.evaluate_in_partition is UNSET else "default",
             ),
             entries,
         )

@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import logging
 
+from msgspec.structs import replace
+
 from proconsul.domain import operator as op
 from proconsul.domain import options as o
-from proconsul.domain.autopilot import OperatorHealthReply
+from proconsul.domain.autopilot import AutopilotState, OperatorHealthReply, state_of
 from proconsul.domain.messages import MessageType
 from proconsul.raft.node import RaftNode
 from proconsul.rpc import methods
@@ -111,16 +113,28 @@ class OperatorEndpoints:
         require(call.authorizer.operator_read())
         return self._autopilot.health
 
-    async def usage(self, request: o.DCSpecificRequest, call: Call) -> op.Usage:
+    async def state(self, request: o.DCSpecificRequest, call: Call) -> AutopilotState:
+        return state_of(await self.health(request, call))
+
+    async def usage(self, request: op.UsageRequest, call: Call) -> op.Usage:
         require(call.authorizer.operator_read())
         store = self._context.store
-        return await read(
+        local = await read(
             self._context,
             request,
             store.catalog.version,
             lambda _: {"usage": {self._context.datacenter: usage(store.tables)}},
             op.Usage,
         )
+        found = dict(local.usage or {})
+        if request.is_global:
+            names = await self._context.call(
+                methods.CATALOG_LIST_DATACENTERS, o.DatacentersRequest()
+            )
+            for name in set(names or ()) - found.keys():
+                remote = replace(request, datacenter=name, min_query_index=0, is_global=False)
+                found |= (await self._context.call(methods.OPERATOR_USAGE, remote)).usage or {}
+        return replace(local, usage=found)
 
 
 def operator(
@@ -143,6 +157,7 @@ def operator(
         Endpoint(methods.OPERATOR_AUTOPILOT_GET_CONFIGURATION, Cost.POINT, operator.autopilot),
         Endpoint(methods.OPERATOR_AUTOPILOT_SET_CONFIGURATION, Cost.WRITE, operator.set_autopilot),
         Endpoint(methods.OPERATOR_SERVER_HEALTH, Cost.POINT, operator.health),
+        Endpoint(methods.OPERATOR_AUTOPILOT_STATE, Cost.POINT, operator.state),
         Endpoint(methods.OPERATOR_USAGE, Cost.ROWS, operator.usage),
         *StatusEndpoints(views).endpoints(),
         *CertificateCensus(gossip.lan, context.spawn).endpoints(network.router),

@@ -89,13 +89,13 @@ def test_usage_counts_what_the_catalog_holds() -> None:
         ("n2", c.NodeService(service="web-proxy", kind=c.CONNECT_PROXY, port=1, proxy=proxy)),
     ):
         server.call(methods.CATALOG_REGISTER, registration(node=node, service=service))
-    found = server.call(methods.OPERATOR_USAGE, o.DCSpecificRequest()).usage["dc1"]
+    found = server.call(methods.OPERATOR_USAGE, op.UsageRequest()).usage["dc1"]
     assert (found.nodes, found.services, found.service_instances) == (2, 3, 4)
     assert found.billable_service_instances == 2, "neither the server nor the proxy"
     kinds = {kind: many for kind, many in found.connect_service_instances.items() if many}
     assert kinds == {"connect-native": 1, "connect-proxy": 1}
     with pytest.raises(PermissionDeniedError):
-        server.call(methods.OPERATOR_USAGE, o.DCSpecificRequest(), NOBODY)
+        server.call(methods.OPERATOR_USAGE, op.UsageRequest(), NOBODY)
 
 
 def test_who_may_write_as_an_operator_hands_leadership_over() -> None:

@@ -15,7 +15,7 @@ from proconsul.domain.acl.enforce import (
     RemoteACLAuthorizationRequest,
     authorize_all,
 )
-from proconsul.domain.acl.templates import SERVICE_TEMPLATE
+from proconsul.domain.acl.identities import is_of_service
 from proconsul.domain.errors import DomainError
 from proconsul.domain.golang.parse import GoDecodeError, parse_as
 from proconsul.domain.json_decode import decode_struct
@@ -58,17 +58,8 @@ async def tokens(api: HttpApi, req: ApiRequest) -> Response:
     out = await call_acl(api, methods.ACL_TOKEN_LIST, request)
     found = out.tokens or []
     if service:
-        found = [token for token in found if _is_of_service(token, service)]
+        found = [token for token in found if is_of_service(token, service)]
     return api.json(req, Rows(found, json_view), api.meta(out))
-
-
-def _is_of_service(token: t.ACLTokenListStub, service: str) -> bool:
-    return any(
-        identity.service_name == service for identity in token.service_identities or ()
-    ) or any(
-        (policy.template_name, policy.name) == (SERVICE_TEMPLATE, service)
-        for policy in token.templated_policies or ()
-    )
 
 
 async def create_token(api: HttpApi, req: ApiRequest) -> Response:
