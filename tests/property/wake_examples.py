@@ -16,7 +16,7 @@ from proconsul.domain.config_entries import kinds as k
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.messages import MessageType as Type
 from proconsul.domain.system_metadata import SystemMetadataEntry
-from proconsul.domain.virtual_ips import VIRTUAL_IPS, allocate
+from proconsul.domain.virtual_ips import ENABLED
 
 
 def _key(op: str, key: str) -> Command:
@@ -73,7 +73,8 @@ FILLED: list[Command] = [
         op="create", query=prepared_query.PreparedQuery(id=IDS[0], name="a", session=IDS[0]))),
     (Type.INTENTION, intention.IntentionRequest(op="create", intention=intention.Intention(
         IDS[0], "", "default", "db", "default", "web", action="allow"))),
-    (Type.RECORD, SystemMetadataEntry(VIRTUAL_IPS.key(), VIRTUAL_IPS.encode(allocate({}, ["web", "db"])))),
+    (Type.RECORD, SystemMetadataEntry(ENABLED, "true")),
+    _entry(k.ServiceConfigEntry(kind=k.SERVICE_DEFAULTS, name="web", protocol="tcp")),
     (Type.CONNECT_CA, ca.CARequest(
         op=ca.CA_SET_CONFIG, config=ca.CAConfiguration(cluster_id=IDS[1], provider="consul"))),
     (Type.FEDERATION_STATE, federation.FederationStateRequest(op="upsert", state=federation.FederationState(

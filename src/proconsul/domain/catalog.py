@@ -271,11 +271,16 @@ class NodeService(GoStruct, frozen=True, gc=False):
         return self.address, self.port
 
 
+def mesh_name(service: NodeService) -> str:
+    """The service that this instance represents in the mesh, or ""."""
+    if service.kind == CONNECT_PROXY:
+        return service.proxy.destination_service_name
+    return service.service if service.connect.native else ""
+
+
 def connect_target(service: NodeService) -> str:
     """The service (lower case) that this instance represents in the mesh, or ""."""
-    if service.kind == CONNECT_PROXY:
-        return go_lower(service.proxy.destination_service_name)
-    return go_lower(service.service) if service.connect.native else ""
+    return go_lower(mesh_name(service))
 
 
 _COPIED_FIELDS = [

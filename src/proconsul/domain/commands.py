@@ -32,6 +32,7 @@ from proconsul.domain.session import SessionRequest
 from proconsul.domain.system_metadata import SystemMetadataEntry, SystemMetadataRequest
 from proconsul.domain.txn import TxnOp, TxnRequest
 from proconsul.domain.validate import free_form_problem
+from proconsul.domain.virtual_ips import ServiceVirtualIP
 from proconsul.util.errors import WireError
 
 _FLOAT32_MAX = 3.4e38
@@ -64,6 +65,7 @@ COMMAND_TYPES: dict[int, Any] = {
     MessageType.ACL_AUTH_METHOD_DELETE: acl.ACLAuthMethodBatchDeleteRequest,
     MessageType.FEDERATION_STATE: FederationStateRequest,
     MessageType.SYSTEM_METADATA: SystemMetadataRequest,
+    MessageType.UPDATE_VIRTUAL_IP: ServiceVirtualIP,
     MessageType.SERVICE_INTENTIONS: ConfigEntryRequest,
     MessageType.RECORD: SystemMetadataEntry,
 }

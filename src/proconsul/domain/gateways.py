@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from msgspec import field
+from msgspec import UNSET, UnsetType, field
 from msgspec.structs import replace
 from typing_extensions import override
 
@@ -37,6 +37,8 @@ class GatewayService(GoStruct, frozen=True, gc=False):
     key_file: str = ""
     sni: str = ""
     from_wildcard: bool = False
+    service_kind: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = UNSET
+    """`service` if it has instances, `destination` if `service-defaults` define it."""
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
 

@@ -1,65 +1,81 @@
 """The virtual IPs by which transparent proxies recognize services, and the messages about them.
 
-Consul counts upwards and reuses free addresses. Here, an address follows from a hash of the name, so a cached
-address does not lead to another service after a deregistration or a restore. The table resolves collisions.
+The rows are Consul's (`agent/consul/state/catalog_schema.go`). `state.virtual_ips` allocates them.
 """
 
 from __future__ import annotations
 
-import hashlib
-from collections.abc import Collection, Container
 from ipaddress import IPv4Network
-from typing import TypeAlias
 
-from msgspec import Struct, field
+from msgspec import UNSET, Raw, UnsetType, field
 from msgspec.structs import replace
 
-from proconsul.domain.base import GoStruct
-from proconsul.domain.catalog import Upstream
+from proconsul.domain.base import NIL, GoStruct, Uint64, bytes_of, raw_bytes
+from proconsul.domain.catalog import NodeService, ServiceName, Upstream
 from proconsul.domain.config_entries.destination import DestinationConfig
 from proconsul.domain.options import QueryMeta, QueryOptions, WriteRequest
-from proconsul.domain.system_metadata import Record
-from proconsul.util.gocase import go_lower
 
 VIRTUAL_NETWORK = IPv4Network("240.0.0.0/4")
 RESERVED_NETWORKS = (VIRTUAL_NETWORK, IPv4Network("127.0.0.0/8"))
 """No registration or config entry can claim these addresses."""
+ENABLED, ENABLED_FOR_GATEWAYS = "virtual-ips", "virtual-ips-term-gateway"
+"""The keys of the system metadata that turn allocation on."""
+TAG = "consul-virtual"
+"""The tagged address of a sidecar. A terminating gateway has one for each service, with `GATEWAY_TAG`."""
+GATEWAY_TAG = f"{TAG}:"
 
 
-class VirtualIP(Struct, frozen=True, omit_defaults=True):
-    """The addresses of one service. No other service has any of them."""
+class PeeredServiceName(GoStruct, frozen=True, gc=False):
+    """A service of this datacenter, or one that is imported from `peer`."""
 
-    service: str
-    address: str
-    manual: tuple[str, ...] = ()
-
-
-VirtualIPTable: TypeAlias = dict[str, VirtualIP]
-"""By the service's name in lower case."""
-VIRTUAL_IPS = Record("virtual-ips", VirtualIPTable)
+    service_name: ServiceName = ServiceName()
+    peer: str = ""
+    name: str | UnsetType = UNSET
+    """Snapshots of Consul 1.11 and 1.12 have this in place of `service_name`."""
 
 
-def free_address(service: str, taken: Container[str]) -> str:
-    """Returns the first address in the service's hash sequence that is not taken."""
-    digest = go_lower(service).encode(errors="replace")
-    while True:
-        digest = hashlib.sha256(digest).digest()
-        offset = 1 + int.from_bytes(digest) % (VIRTUAL_NETWORK.num_addresses - 2)
-        if (address := str(VIRTUAL_NETWORK[offset])) not in taken:
-            return address
+class ServiceVirtualIP(GoStruct, frozen=True, gc=False):
+    """The addresses of one service. As a command, it replaces `manual_ips`."""
+
+    service: PeeredServiceName = PeeredServiceName()
+    raw_ip: Raw = field(default=NIL, name="IP")
+    """The offset in `VIRTUAL_NETWORK`, as the 16 bytes of a `net.IP`."""
+    manual_ips: list[str] | None = field(default=None, name="ManualIPs")
+    create_index: Uint64 = 0
+    modify_index: Uint64 = 0
+
+    @property
+    def name(self) -> str:
+        """The service's name, as it was spelled when the address was allocated."""
+        return self.service.service_name.name
+
+    @property
+    def address(self) -> str:
+        return str(VIRTUAL_NETWORK[offset_of(self.raw_ip)])
 
 
-def allocate(table: VirtualIPTable, services: Collection[str]) -> VirtualIPTable:
-    """Returns a table that also has these services. Existing addresses stay as they are."""
-    table, taken = dict(table), {row.address for row in table.values()}
-    for service in sorted(services):
-        key = go_lower(service)
-        if key not in table:
-            table[key] = VirtualIP(service, free_address(service, taken))
-            taken.add(table[key].address)
-        elif table[key].service not in services:  # it is spelled differently now
-            table[key] = replace(table[key], service=service)
-    return table
+class FreeVirtualIP(GoStruct, frozen=True, gc=False):
+    """An offset that was released, or with `is_counter`, the highest one that was ever allocated."""
+
+    raw_ip: Raw = field(default=NIL, name="IP")
+    is_counter: bool = False
+
+
+def offset_of(raw_ip: Raw) -> int:
+    """Returns the offset in a row. Raises `WireError` if the field does not hold bytes."""
+    return int.from_bytes(bytes_of(raw_ip)[-4:]) % VIRTUAL_NETWORK.num_addresses
+
+
+def raw_offset(offset: int) -> Raw:
+    """Returns an offset as an IPv4-mapped IPv6 address, which is how Go stores it."""
+    return raw_bytes((0xFFFF << 32 | offset).to_bytes(16))
+
+
+def without_virtual_tags(service: NodeService) -> NodeService:
+    """Returns an instance without the tagged addresses that servers add to it."""
+    tagged = service.tagged_addresses or {}
+    own = {tag: address for tag, address in tagged.items() if tag.partition(":")[0] != TAG}
+    return replace(service, tagged_addresses=own or None)
 
 
 class ImplicitUpstream(GoStruct, frozen=True, gc=False):
@@ -92,4 +108,4 @@ class ManualVIPsRequest(WriteRequest, frozen=True, gc=False):
 
 class ManualVIPsResponse(GoStruct, frozen=True, gc=False):
     found: bool = False
-    unassigned_from: tuple[str, ...] = ()
+    unassigned_from: list[PeeredServiceName] | None = None

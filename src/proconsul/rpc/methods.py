@@ -269,7 +269,7 @@ INTERNAL_IMPLICIT_UPSTREAMS = Method(
     "Internal.ImplicitUpstreams", vip.ImplicitUpstreamsRequest, vip.IndexedImplicitUpstreams
 )
 INTERNAL_ASSIGN_VIRTUAL_IPS = _write(
-    "Internal.AssignVirtualIPs", vip.ManualVIPsRequest, vip.ManualVIPsResponse
+    "Internal.AssignManualServiceVIPs", vip.ManualVIPsRequest, vip.ManualVIPsResponse
 )
 INTERNAL_INTENTION_UPSTREAMS = Method(
     "Internal.IntentionUpstreams", o.ServiceSpecificRequest, c.IndexedServiceList

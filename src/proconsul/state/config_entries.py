@@ -18,7 +18,9 @@ from proconsul.domain.decoding import decode_large
 from proconsul.domain.intention_mutation import written_over
 from proconsul.domain.messages import MessageType
 from proconsul.domain.unknown_fields import Unknown, decode_whole, encode_whole
-from proconsul.state import config_graph, gateways, intention_graph
+from proconsul.domain.virtual_ips import ENABLED_FOR_GATEWAYS
+from proconsul.state import config_graph, gateways, intention_graph, virtual_ips
+from proconsul.state.catalog.services import retag_gateway
 from proconsul.state.errors import StateError
 from proconsul.state.keys import require_key
 from proconsul.state.tables import CONFIG_ENTRIES, INTENTION_ENTRIES, Tables, entry_key
@@ -42,11 +44,16 @@ def apply(tx: Transaction, body: bytes) -> bool | None:
         raise StateError(f"unhandled kind {go_quote(kind)} during validation of {go_quote(name)}")
     entry, unknown = decode_whole(struct, c.ENTRY_TYPES[kind])
     existing = tx.t.config_entries.get(entry_key(kind, entry.name))
-    match op:
+    match c.UPSERT_CAS if op == "upsert-with-status-cas" else op:  # our kinds have no status
         case c.DELETE:
             if existing is not None:
                 _delete(tx, kind, entry.name)
             return None
+        case c.DELETE_CAS:
+            if existing is None or existing.modify_index != entry.modify_index:
+                return False
+            _delete(tx, kind, entry.name)
+            return True
         case c.UPSERT_CAS if entry.modify_index != (existing.modify_index if existing else 0):
             return False
         case c.UPSERT | c.UPSERT_CAS:
@@ -66,6 +73,11 @@ def _write(
     config_graph.check(tx.t, entry.KIND, entry.name, entry)
     intention_graph.check(tx.t, entry.KIND, entry.name, entry)
     require_key(entry.name, "config entry")
+    if tx.t.has_current_rules and virtual_ips.holds_address(entry):
+        virtual_ips.allocate(tx, entry.name)
+    has_tags = entry.KIND == c.TERMINATING_GATEWAY and tx.t.has_flag(ENABLED_FOR_GATEWAYS)
+    if has_tags and gateways.changes_links(existing, entry):
+        retag_gateway(tx, existing, entry)
     gateways.entry_written(tx, existing, entry, tx.index)
     created = tx.index if existing is None else existing.create_index
     _insert(tx, replace(entry, create_index=created, modify_index=tx.index), unknown)
@@ -77,7 +89,10 @@ def _delete(tx: Transaction, kind: str, name: str) -> None:
     intention_graph.check(tx.t, kind, name, None)
     gateways.entry_deleted(tx, kind, name)
     _clear(tx, entry_key(kind, name))
+    entry = tx.t.config_entries[entry_key(kind, name)]
     tx.remove(tx.t.config_entries, entry_key(kind, name))
+    if virtual_ips.holds_address(entry):
+        virtual_ips.release(tx, name)
     _note_change(tx, kind)
 
 

@@ -42,15 +42,29 @@ def apply(tx: Transaction, request: CARequest) -> bool | int | None:
             delete_provider_state(tx, state.id if state else "")
             return True
         case domain.CA_SET_ROOTS_AND_CONFIG:
-            if not set_roots(tx, request.index, request.roots or []):
+            has_roots = set_roots(tx, request.index, request.roots or [])
+            if tx.t.has_current_rules:  # Consul 1.16 goes on even if the roots were stale
+                return check_and_set_config(tx, config.modify_index, config, tx.index) and has_roots
+            if not has_roots:
                 return False
-            # Consul commits the roots before it looks at the configuration, and gives the
+            # Consul 1.8 commits the roots before it looks at the configuration, and gives the
             # latter the next index: to stay identical, so do we.
             return check_and_set_config(tx, config.modify_index, config, tx.index + 1)
         case domain.CA_INCREMENT_PROVIDER_SERIAL:
             return increment_serial(tx)
         case _:
             raise StateError(f"Invalid CA operation '{request.op}'")
+
+
+def adopt_current_rules(tx: Transaction) -> None:
+    """Takes back the index that the rules of Consul 1.8 have added to the configuration.
+
+    A new cluster of Consul 1.16 creates its CA before it sets the flag that selects its rules here.
+    """
+    row, index = tx.t.ca_config.get(_ONLY), tx.t.max_index(CA_ROOTS)
+    if row is not None and index and row.modify_index == index + 1:
+        row = replace(row, create_index=min(row.create_index, index), modify_index=index)
+        tx.put(tx.t.ca_config, _ONLY, row)
 
 
 def set_config(tx: Transaction, config: CAConfiguration, index: int) -> None:
@@ -136,6 +150,8 @@ def set_provider_state(tx: Transaction, state: CAConsulProviderState) -> None:
 def delete_provider_state(tx: Transaction, state_id: str) -> None:
     if state_id in tx.t.ca_provider_states:
         tx.remove(tx.t.ca_provider_states, state_id)
+        if tx.t.has_current_rules:
+            tx.bump(CA_PROVIDER)
 
 
 def increment_serial(tx: Transaction) -> int:

@@ -22,6 +22,7 @@ from proconsul.domain.federation import FederationState, FederationStateRequest
 from proconsul.domain.kv import KVSRequest, TombstoneRequest
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType
 from proconsul.domain.session import SessionRequest
+from proconsul.domain.system_metadata import SystemMetadataRequest
 from proconsul.domain.txn import TxnRequest
 from proconsul.state import (
     acl,
@@ -37,6 +38,7 @@ from proconsul.state import (
     snapshot,
     system_metadata,
     txn,
+    virtual_ips,
 )
 from proconsul.state.catalog import checks, nodes, services
 from proconsul.state.chunking import ChunkAssembler
@@ -195,6 +197,14 @@ def _ca_leaf(tx: Transaction, request: CALeafRequest) -> int:
     return tx.index
 
 
+def _system_metadata(tx: Transaction, request: SystemMetadataRequest) -> object:
+    had_current_rules = tx.t.has_current_rules
+    result = system_metadata.apply(tx, request)
+    if tx.t.has_current_rules and not had_current_rules:
+        connect.adopt_current_rules(tx)
+    return result
+
+
 def _federation_state(tx: Transaction, request: FederationStateRequest) -> bool | None:
     state = request.state or FederationState()
     match request.op:
@@ -214,7 +224,7 @@ _REQUESTS: dict[int, Any] = {
         MessageType.REGISTER, MessageType.DEREGISTER, MessageType.KVS, MessageType.SESSION,
         MessageType.TOMBSTONE, MessageType.TXN, MessageType.COORDINATE_BATCH_UPDATE, MessageType.AUTOPILOT,
         MessageType.CONNECT_CA, MessageType.CONNECT_CA_LEAF, MessageType.FEDERATION_STATE,
-        MessageType.RECORD, MessageType.SYSTEM_METADATA,
+        MessageType.UPDATE_VIRTUAL_IP, MessageType.RECORD, MessageType.SYSTEM_METADATA,
     )
 }  # fmt: skip
 """These commands are decoded before they are applied. The handlers of the others
@@ -235,7 +245,8 @@ _COMMANDS: dict[int, Callable[[Transaction, Any], Any]] = {
     MessageType.CONNECT_CA_LEAF: _ca_leaf,
     MessageType.FEDERATION_STATE: _federation_state,
     MessageType.INTENTION: intentions.apply,
-    MessageType.SYSTEM_METADATA: system_metadata.apply,
+    MessageType.SYSTEM_METADATA: _system_metadata,
     MessageType.RECORD: system_metadata.compare_and_set,
+    MessageType.UPDATE_VIRTUAL_IP: virtual_ips.assign_manual,
     **acl.COMMANDS,
 }

@@ -1,13 +1,25 @@
 """Keeps the table of services behind gateways (`gateway-services` in agent/consul/state/catalog.go).
 
-It follows the config entries of ingress and terminating gateways and, for wildcards, the catalog.
+It follows the config entries of ingress and terminating gateways and, for wildcards, the catalog. By
+the rules of Consul 1.16, an ingress wildcard means the services in the mesh, and a terminating one those that
+are not native. By those of 1.8, both mean all services.
 """
 
 from __future__ import annotations
 
+from operator import attrgetter
+
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
-from proconsul.domain.catalog import CONSUL_SERVICE, NodeService, ServiceName
+from proconsul.domain.catalog import (
+    CONNECT_PROXY,
+    CONSUL_SERVICE,
+    NodeService,
+    ServiceName,
+    connect_target,
+    mesh_name,
+)
 from proconsul.domain.config_entries.destination import DestinationConfig
 from proconsul.domain.config_entries.kinds import (
     INGRESS_GATEWAY,
@@ -24,66 +36,141 @@ from proconsul.util.gocase import go_lower
 
 _KINDS = (INGRESS_GATEWAY, TERMINATING_GATEWAY)
 """The kinds of config entries from which this table is derived."""
+_SERVICE, _DESTINATION = "service", "destination"
 
 
 def entry_written(
     tx: Transaction, existing: ConfigEntry | None, entry: ConfigEntry, index: int
 ) -> None:
     """Must be called before a config entry is written. The gateway's services get `index`."""
+    t = tx.t
     if _destination(entry):
         _destination_written(tx, entry.name, index)
-    elif _destination(existing):
+    elif _destination(existing) and not t.has_current_rules:
         _destination_vanished(tx, entry.name)
-    if entry.KIND not in _KINDS:
-        return
-    if existing is not None and _links(existing) == _links(entry):
+    if not changes_links(existing, entry):
         return
     _drop(tx, entry.name)
-    rows, gateway = list(services_behind(entry)), go_lower(entry.name)
+    rows, gateway = services_behind(entry), go_lower(entry.name)
+    if t.has_current_rules and entry.KIND == TERMINATING_GATEWAY:
+        rows = [replace(row, service_kind=_service_kind(t, row.service.name)) for row in rows]
     has_wildcard = any(row.service.name == WILDCARD for row in rows)
-    external = destinations(tx.t) if entry.KIND == TERMINATING_GATEWAY else {}
-    names = sorted({*_typical_names(tx), *external}) if has_wildcard else []
+    matches = _wildcard_matches(tx, entry.KIND) if has_wildcard else []
     for row in rows:
         if row.service.name == WILDCARD:
-            for name in names:
-                if (gateway, go_lower(name), row.port) not in tx.t.gateway_services:
-                    _put(tx, _from_wildcard(row, name), index)
+            for name, kind in matches:
+                if (gateway, go_lower(name), row.port) not in t.gateway_services:
+                    _put(tx, _from_wildcard(row, name, kind or row.service_kind), index)
         _put(tx, row, index)
     _changed(tx, index)
 
 
-def _links(entry: ConfigEntry) -> object:
-    """Returns the part of a gateway's entry that Consul compares to find out if the table must change."""
-    return getattr(entry, "listeners" if entry.KIND == INGRESS_GATEWAY else "services")
+def changes_links(existing: ConfigEntry | None, entry: ConfigEntry) -> bool:
+    """Returns True if the entry is that of a gateway, and its rows have to be derived anew."""
+    links = attrgetter("listeners" if entry.KIND == INGRESS_GATEWAY else "services")
+    return entry.KIND in _KINDS and (existing is None or links(existing) != links(entry))
+
+
+def _wildcard_matches(tx: Transaction, gateway_kind: str) -> list[tuple[str, str]]:
+    """Returns the names that a wildcard stands for, each with its `service_kind` if Consul sets that."""
+    t, names = tx.t, sorted(_typical_names(tx))
+    if t.has_current_rules:
+        names = [name for name in names if gateway_kind in _gateway_kinds_for(t, name)]
+    external = destinations(t) if t.has_current_rules or gateway_kind == TERMINATING_GATEWAY else {}
+    return [*((name, "") for name in names), *((name, _DESTINATION) for name in external)]
+
+
+def _gateway_kinds_for(t: Tables, name: str) -> set[str]:
+    """Returns the kinds of gateways whose wildcards match the instances of a service."""
+    kinds = {INGRESS_GATEWAY} if go_lower(name) in t.connect_names else set()
+    instances = t.service_names.get(go_lower(name), ())
+    if not all(t.services[node][key].connect.native for node, key in instances):
+        kinds.add(TERMINATING_GATEWAY)
+    return kinds
+
+
+def _service_kind(t: Tables, name: str) -> str | UnsetType:
+    if go_lower(name) in t.service_names:
+        return _SERVICE
+    return _DESTINATION if _is_destination(t, name) else UNSET
+
+
+def _is_destination(t: Tables, name: str) -> bool:
+    return bool(_destination(t.config_entries.get(entry_key(SERVICE_DEFAULTS, name))))
 
 
 def entry_deleted(tx: Transaction, kind: str, name: str) -> None:
     """Must be called before a config entry is deleted."""
-    if _destination(tx.t.config_entries.get(entry_key(kind, name))):
-        _destination_vanished(tx, name)
+    if kind == SERVICE_DEFAULTS and _is_destination(tx.t, name):
+        _destination_vanished(tx, tx.t.config_entries[entry_key(kind, name)].name)
     if kind in _KINDS:
         _drop(tx, name)
         _changed(tx, tx.index)
 
 
 def service_written(tx: Transaction, service: NodeService) -> None:
-    """Must be called before an instance is written. Gateways with a wildcard lead to its service as well.
-
-    As in Consul, this replaces what the gateway's entry says about the service by name.
-    """
-    wildcards = tx.t.gateway_names.get(WILDCARD)
-    if not wildcards or service.kind or service.service == CONSUL_SERVICE:
+    """Must be called before an instance is written. Gateways with a wildcard lead to its service as well."""
+    t, name = tx.t, service.service
+    if not t.gateway_names:
         return
-    for key in sorted(wildcards):
-        row = _from_wildcard(tx.t.gateway_services[key], service.service)
-        if _put(tx, row, tx.index):
+    is_typical = not service.kind and name != CONSUL_SERVICE
+    if not t.has_current_rules:
+        # As in Consul, this replaces what the gateway's entry says about the service by name.
+        for key in sorted(t.gateway_names.get(WILDCARD, ())) if is_typical else ():
+            _put(tx, _from_wildcard(t.gateway_services[key], name, UNSET), tx.index)
+        return
+    if service.kind == CONNECT_PROXY or service.connect.native:
+        _link_wildcards(tx, mesh_name(service), _SERVICE, tx.index, also=INGRESS_GATEWAY)
+    elif is_typical:
+        _link_wildcards(tx, name, _SERVICE, tx.index, also=TERMINATING_GATEWAY)
+    if is_typical:
+        _set_service_kind(tx, name, _SERVICE, tx.index)
+
+
+def _link_wildcards(
+    tx: Transaction, name: str, kind: str | UnsetType, index: int, also: str = ""
+) -> None:
+    """Links a service to the wildcards that match it, and to those of the kind of gateway `also`."""
+    rows, wildcards = tx.t.gateway_services, sorted(tx.t.gateway_names.get(WILDCARD, ()))
+    matching = {also, *_gateway_kinds_for(tx.t, name)} if wildcards else ()
+    for gateway, _, port in wildcards:
+        # Unlike Consul, we keep the TLS settings that the entry has for the service by name.
+        row = rows.get((gateway, go_lower(name), port)) or rows[gateway, WILDCARD, port]
+        if row.gateway_kind in matching:
+            _put(tx, _from_wildcard(row, name, kind), index)
+
+
+def _set_service_kind(tx: Transaction, name: str, kind: str | UnsetType, index: int) -> None:
+    """As in Consul, this changes the row of the service's first gateway only."""
+    if key := min(tx.t.gateway_names.get(go_lower(name), ()), default=None):
+        row = tx.t.gateway_services[key]
+        _put(tx, replace(row, service=ServiceName(name), service_kind=kind), index)
+
+
+def service_deleted(tx: Transaction, service: NodeService) -> None:
+    """Must be called after an instance was deleted. Wildcards may no longer lead to its service."""
+    t, name = tx.t, service.service
+    if t.has_current_rules:
+        is_in_mesh = service.kind == CONNECT_PROXY or service.connect.native
+        if is_in_mesh and connect_target(service) not in t.connect_names:
+            _prune(tx, mesh_name(service), is_destination=_is_destination(t, mesh_name(service)))
+        _prune(tx, name, is_destination=_is_destination(t, name))
+    elif go_lower(name) not in t.service_names:
+        _unlink_wildcards(tx, name, (INGRESS_GATEWAY,) if _is_destination(t, name) else _KINDS)
+
+
+def _prune(tx: Transaction, name: str, *, is_destination: bool) -> None:
+    """Unlinks a service from the wildcards that no longer match it."""
+    t = tx.t
+    for key in sorted(t.gateway_names.get(go_lower(name), ())):
+        row = t.gateway_services[key]
+        if not row.from_wildcard:
+            _set_service_kind(tx, row.service.name, _service_kind(t, name), tx.index)
+        elif row.gateway_kind not in _gateway_kinds_for(t, name) and not (
+            is_destination and row.gateway_kind == TERMINATING_GATEWAY
+        ):
+            _remove(tx, key)
             _changed(tx, tx.index)
-
-
-def service_vanished(tx: Transaction, name: str) -> None:
-    """Must be called when a service has lost its last instance. Wildcards no longer lead there."""
-    remains = _destination(tx.t.config_entries.get(entry_key(SERVICE_DEFAULTS, name)))
-    _unlink_wildcards(tx, name, (INGRESS_GATEWAY,) if remains else _KINDS)
 
 
 def _unlink_wildcards(tx: Transaction, name: str, kinds: tuple[str, ...]) -> None:
@@ -105,16 +192,26 @@ def _destination(entry: ConfigEntry | None) -> DestinationConfig | None:
 
 
 def _destination_written(tx: Transaction, name: str, index: int) -> None:
+    if tx.t.has_current_rules:
+        kind = _service_kind(tx.t, name) or _DESTINATION
+        _link_wildcards(tx, name, kind, index, TERMINATING_GATEWAY if kind == _DESTINATION else "")
+        _set_service_kind(tx, name, kind, index)
+        return
     for gateway, _, port in sorted(tx.t.gateway_names.get(WILDCARD, ())):
         row = tx.t.gateway_services[gateway, WILDCARD, port]
         is_linked = (gateway, go_lower(name), port) in tx.t.gateway_services
         if row.gateway_kind == TERMINATING_GATEWAY and not is_linked:
-            _put(tx, _from_wildcard(row, name), index)
-            _changed(tx, index)
+            _put(tx, _from_wildcard(row, name, _DESTINATION), index)
 
 
 def _destination_vanished(tx: Transaction, name: str) -> None:
-    if go_lower(name) not in tx.t.service_names:
+    has_instances = go_lower(name) in tx.t.service_names
+    if tx.t.has_current_rules:
+        kind = _SERVICE if has_instances else UNSET
+        _link_wildcards(tx, name, kind, tx.index)
+        _prune(tx, name, is_destination=False)
+        _set_service_kind(tx, name, kind, tx.index)
+    elif not has_instances:
         _unlink_wildcards(tx, name, _KINDS)
 
 
@@ -135,22 +232,22 @@ def _typical_names(tx: Transaction) -> set[str]:
     return names - {CONSUL_SERVICE}
 
 
-def _from_wildcard(row: GatewayService, name: str) -> GatewayService:
-    return replace(row, service=ServiceName(name), from_wildcard=True)
+def _from_wildcard(row: GatewayService, name: str, kind: str | UnsetType) -> GatewayService:
+    return replace(row, service=ServiceName(name), from_wildcard=True, service_kind=kind)
 
 
-def _put(tx: Transaction, row: GatewayService, index: int) -> bool:
-    """Inserts or replaces a row. Returns False if nothing changes."""
+def _put(tx: Transaction, row: GatewayService, index: int) -> None:
+    """Inserts or replaces a row, unless it stays the same."""
     key = (go_lower(row.gateway.name), go_lower(row.service.name), row.port)
     existing = tx.t.gateway_services.get(key)
     if existing is not None and existing.is_same(row):
-        return False
+        return
     if existing is not None and existing.gateway_kind != row.gateway_kind:
         tx.raise_local(("gateways-of", key[1]))
     created = existing.create_index if existing is not None else index
     tx.put(tx.t.gateway_services, key, replace(row, create_index=created, modify_index=index))
     tx.put(tx.group(tx.t.gateway_names, key[1]), key, None)
-    return True
+    _changed(tx, index)
 
 
 def _drop(tx: Transaction, gateway: str) -> None:

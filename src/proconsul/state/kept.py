@@ -13,8 +13,6 @@ from proconsul.state.transaction import Transaction
 
 TYPES = frozenset(
     {
-        MessageType.SERVICE_VIRTUAL_IP,
-        MessageType.FREE_VIRTUAL_IP,
         MessageType.PEERING_WRITE,
         MessageType.PEERING_TRUST_BUNDLE_WRITE,
         MessageType.PEERING_SECRETS_WRITE,

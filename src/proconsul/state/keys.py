@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from proconsul.domain.session import id_problem
 from proconsul.state.errors import StateError
+from proconsul.state.tables import Tables
+from proconsul.util.gocase import equal_fold
 
 _UUID_LENGTH = 36
 
@@ -31,3 +33,8 @@ def require_key(key: str, noun: str) -> None:
     """Raises `StateError` if the key of a new row is empty."""
     if not key:
         raise StateError(f"failed inserting {noun}: object missing primary index")
+
+
+def same_node_name(t: Tables, one: str, other: str) -> bool:
+    """Compares the names of nodes. Consul 1.8 takes another case of letters for a change, 1.16 does not."""
+    return one == other or (t.has_current_rules and equal_fold(one, other))

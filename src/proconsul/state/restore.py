@@ -25,6 +25,7 @@ from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType
 from proconsul.domain.operator import AutopilotConfig
 from proconsul.domain.session import Session
+from proconsul.domain.virtual_ips import FreeVirtualIP, ServiceVirtualIP
 from proconsul.state import (
     config_entries,
     connect,
@@ -33,9 +34,11 @@ from proconsul.state import (
     kept,
     kv,
     sessions,
+    virtual_ips,
 )
 from proconsul.state.acl import BOOTSTRAP
 from proconsul.state.catalog import nodes
+from proconsul.state.catalog.indexes import from_snapshot
 from proconsul.state.chunking import ChunkAssembler
 from proconsul.state.errors import FsmError, StateError
 from proconsul.state.snapshot import IndexEntry, SnapshotHeader
@@ -75,12 +78,22 @@ def load(chunks: Iterable[bytes]) -> tuple[Tables, ChunkAssembler]:
 def _load(batches: Iterator[list[bytes]]) -> tuple[Tables, ChunkAssembler]:
     tables, chunker = Tables(), ChunkAssembler()
     index = decode_large(next(batches)[0], SnapshotHeader).last_index
+    entries, indexes = list[bytes](), dict[str, int]()
     for records in batches:
         tx = Transaction(tables, index, preserve=True)
         _keys(tx, [record for record in records if record[0] == MessageType.KVS])
         for record in records:
-            if record[0] != MessageType.KVS:
+            if record[0] == MessageType.CONFIG_ENTRY:
+                entries.append(record)  # their effect depends on the system metadata, which follows
+            elif record[0] == MessageType.INDEX:
+                row = decode_large(memoryview(cut_deep_values(record))[1:], IndexEntry)
+                indexes[go_lower(row.key)] = row.value
+            elif record[0] != MessageType.KVS:
                 _restore(tx, chunker, record[0], memoryview(cut_deep_values(record))[1:])
+    for record in entries:
+        tx = Transaction(tables, index, preserve=True)
+        config_entries.restore(tx, memoryview(cut_deep_values(record))[1:])
+    tables.index.update(from_snapshot(indexes))
     return tables, chunker
 
 
@@ -185,8 +198,6 @@ def _restore(tx: Transaction, chunker: ChunkAssembler, number: int, body: memory
         for row in rows:
             coordinates.insert(tx, row)
         tx.raise_to(COORDINATES, tx.index)
-    elif type_ is MessageType.CONFIG_ENTRY:
-        config_entries.restore(tx, body)
     elif type_ in TABLES:
         TABLES[type_].restore(tx, body)
     elif type_ is MessageType.CHUNKING_STATE:
@@ -235,10 +246,6 @@ def _federation(tx: Transaction, request: FederationStateRequest) -> None:
     tx.raise_to(FEDERATION_STATES, row.modify_index)
 
 
-def _index(tx: Transaction, entry: IndexEntry) -> None:
-    tx.bump(go_lower(entry.key), entry.value)
-
-
 _ROWS: dict[MessageType, tuple[type, Callable[[Transaction, Any], None]]] = {
     MessageType.TOMBSTONE: (DirEntry, _tombstone),
     MessageType.SESSION: (Session, _session),
@@ -247,7 +254,8 @@ _ROWS: dict[MessageType, tuple[type, Callable[[Transaction, Any], None]]] = {
     MessageType.CONNECT_CA_PROVIDER_STATE: (CAConsulProviderState, _ca_provider),
     MessageType.CONNECT_CA_CONFIG: (CAConfiguration, connect.restore_config),
     MessageType.FEDERATION_STATE: (FederationStateRequest, _federation),
-    MessageType.INDEX: (IndexEntry, _index),
+    MessageType.SERVICE_VIRTUAL_IP: (ServiceVirtualIP, virtual_ips.restore),
+    MessageType.FREE_VIRTUAL_IP: (FreeVirtualIP, virtual_ips.restore_free),
     MessageType.ACL: (ACL, _legacy_token),
     MessageType.ACL_BOOTSTRAP: (ACLBootstrap, _legacy_bootstrap),
 }

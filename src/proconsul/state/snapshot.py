@@ -21,6 +21,7 @@ from proconsul.domain.federation import FEDERATION_UPSERT, FederationStateReques
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType
 from proconsul.state import config_entries, kept, table
+from proconsul.state.catalog.indexes import for_current_snapshot
 from proconsul.state.chunking import ChunkAssembler
 from proconsul.state.read_snapshots import ReadSnapshot
 from proconsul.state.sorted_rows import SortedRows
@@ -71,9 +72,16 @@ def _records(
         FederationStateRequest(op=FEDERATION_UPSERT, state=row)
         for _, row in sorted(t.federation_states.items())
     ]
-    index = (IndexEntry(*item) for item in sorted(indexes.items()))
+    items = (
+        for_current_snapshot(indexes, t.node_keys.part())
+        if t.has_current_rules
+        else sorted(indexes.items())
+    )
+    index = (IndexEntry(*item) for item in items)
     chunks = chunker.dump()
     return [
+        _plain(MessageType.SERVICE_VIRTUAL_IP, list(t.virtual_ips.values())),
+        _plain(MessageType.FREE_VIRTUAL_IP, list(t.free_virtual_ips.values())),
         _registrations(t.node_keys.part(), t.node_snapshots.take()),
         (
             (MessageType.COORDINATE_BATCH_UPDATE, encode([row]))
@@ -86,8 +94,9 @@ def _records(
         _plain(MessageType.CONNECT_CA, list(t.ca_roots.values())),
         _plain(MessageType.CONNECT_CA_PROVIDER_STATE, list(t.ca_provider_states.values())),
         _plain(MessageType.CONNECT_CA_CONFIG, list(t.ca_config.values())),
-        table.dump(t),
+        # Consul would allocate virtual IPs for entries that follow the system metadata.
         config_entries.dump(t),
+        table.dump(t),
         _plain(MessageType.FEDERATION_STATE, states),
         kept.dump(t),
         _plain(MessageType.INDEX, index),

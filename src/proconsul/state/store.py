@@ -26,7 +26,7 @@ from proconsul.state.kv import KvQueries
 from proconsul.state.prepared_queries import PreparedQueries
 from proconsul.state.sessions import SessionQueries
 from proconsul.state.system_metadata import MetadataQueries
-from proconsul.state.tables import AUTOPILOT, Tables
+from proconsul.state.tables import AUTOPILOT, VIRTUAL_IPS, Tables
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.steps import Steps
@@ -88,6 +88,11 @@ class Store:
     def autopilot(self) -> QueryResult[AutopilotConfig | None]:
         row = self._tables.autopilot.get(_ONLY)
         return QueryResult(row.modify_index if row else 1, row, Watch(self._watches, (AUTOPILOT,)))
+
+    def virtual_ips_version(self) -> QueryResult[None]:
+        """Returns the index and the watch of all virtual IPs. `state.virtual_ips.find` reads them."""
+        index = max(self._tables.max_index(VIRTUAL_IPS), self._watches.local_index(VIRTUAL_IPS), 1)
+        return QueryResult(index, None, Watch(self._watches, (VIRTUAL_IPS,)))
 
     def write(self, index: int, change: Callable[[Transaction], T]) -> T:
         """Runs a command's `change` and wakes the readers. If it raises, nothing changes."""

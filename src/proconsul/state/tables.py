@@ -21,6 +21,7 @@ from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType
 from proconsul.domain.operator import AutopilotConfig
 from proconsul.domain.session import Session
+from proconsul.domain.virtual_ips import ENABLED, FreeVirtualIP, ServiceVirtualIP
 from proconsul.state.read_snapshots import ReadSnapshots
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.util.gocase import go_lower
@@ -42,6 +43,7 @@ CONFIG_ENTRIES = "config-entries"
 INTENTION_ENTRIES = "service-intentions"
 """These entries have an index of their own, so that they and the discovery chains do not wake each other."""
 GATEWAY_SERVICES = "gateway-services"
+VIRTUAL_IPS = "service-virtual-ips"
 EXTINCTION = "service_last_extinction"
 NODE_EXTINCTION = "node_last_extinction"
 """The local index at which the name of a node last vanished."""
@@ -128,6 +130,10 @@ class Tables:
         """By the name of a service: the config entries that lead to it."""
         self.gateway_services: dict[GatewayKey, GatewayService] = {}
         self.gateway_names: dict[str, dict[GatewayKey, None]] = {}
+        self.virtual_ips: dict[tuple[str, str], ServiceVirtualIP] = {}
+        """By peer and service, in lower case. Our own services have no peer."""
+        self.free_virtual_ips: dict[bool, FreeVirtualIP] = {}
+        """By `is_counter`. Consul's table also has these two keys only, so it keeps one free address."""
         self.rows: dict[int, dict[str, Any]] = {}
         """By the type of their records in snapshots, and by key: the rows of `state.table`."""
         self.names: dict[int, dict[str, str]] = {}
@@ -147,6 +153,16 @@ class Tables:
         """Returns all `service-intentions` entries."""
         entries = self.config_entries.values()
         return [entry for entry in entries if isinstance(entry, ServiceIntentionsConfigEntry)]
+
+    def has_flag(self, key: str) -> bool:
+        """Returns True if the system metadata has a value for this key."""
+        row = self.rows.get(MessageType.SYSTEM_METADATA, {}).get(key)
+        return row is not None and bool(row.value)
+
+    @property
+    def has_current_rules(self) -> bool:
+        """True if commands are applied as by Consul 1.16, and False if as by 1.8 (ADR 26)."""
+        return self.has_flag(ENABLED)
 
     def node_changes(self, key: str) -> None:
         """Must be called before a node, or a service or check on it, is inserted, replaced or removed."""

@@ -33,7 +33,7 @@ ELSEWHERE = {
     "Internal.NearestDatacenters",
     "Catalog.VirtualIPForService",
     "Internal.ImplicitUpstreams",
-    "Internal.AssignVirtualIPs",
+    "Internal.AssignManualServiceVIPs",
     "AutoEncrypt.Sign",
     "AgentCA.Progress",
     "AgentCA.Renew",

@@ -9,6 +9,7 @@ import msgspec
 
 from proconsul.agent.local_state import LocalState
 from proconsul.domain.catalog import CONSUL_SERVICE, SERF_CHECK_ID, HealthCheck, NodeService
+from proconsul.domain.virtual_ips import without_virtual_tags
 
 
 def compare_services(state: LocalState, remote: dict[str, NodeService]) -> None:
@@ -25,7 +26,8 @@ def compare_services(state: LocalState, remote: dict[str, NodeService]) -> None:
             continue
         if entry.service.enable_tag_override and entry.service.tags != service.tags:
             state.adopt_tags(service_id, service.tags)
-        entry.in_sync = entry.service.is_same(_without_defaults(service, entry.service))
+        local = without_virtual_tags(entry.service)
+        entry.in_sync = local.is_same(_without_defaults(without_virtual_tags(service), local))
     for service_id, entry in list(entries.items()):
         if service_id not in remote:
             # ACLs may hide the service from the list, so its removal has to be sent at least once.

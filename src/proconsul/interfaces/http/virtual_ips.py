@@ -20,7 +20,10 @@ async def assign(api: HttpApi, req: ApiRequest) -> Response:
         given = await api.decode(_decode, req.request.body)
     request = replace(given, **api.write_options(req))
     out = await api.agent.rpc(methods.INTERNAL_ASSIGN_VIRTUAL_IPS, request)
-    others = [{"ServiceName": {"Name": name}, "Peer": ""} for name in out.unassigned_from]
+    others = [
+        {"ServiceName": {"Name": other.service_name.name}, "Peer": other.peer}
+        for other in out.unassigned_from or ()
+    ]
     return api.json(req, {"Found": out.found, "UnassignedFrom": others or None})
 
 

@@ -1,28 +1,19 @@
-"""Allocates virtual IPs, and tells transparent proxies which services they may call.
-
-The leader stores addresses only while the datacenter uses transparent mode, because Consul 1.8 cannot restore
-a snapshot that has them. The table is one record, so each change is atomic.
-"""
+"""Looks up virtual IPs, and tells transparent proxies which services they may call."""
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterator
 from functools import partial
 from ipaddress import IPv4Address
-
-from msgspec.structs import replace
 
 from proconsul.domain import intention as ixn
 from proconsul.domain import virtual_ips as v
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.bounds import long_name
 from proconsul.domain.catalog import (
-    CONNECT_PROXY,
-    TERMINATING_GATEWAY,
-    TRANSPARENT,
     IndexedServiceList,
     ServiceName,
+    mesh_name,
 )
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.resolve import central_upstreams, resolve
@@ -31,27 +22,26 @@ from proconsul.domain.mesh_rules import allowed_destinations
 from proconsul.domain.options import QueryOptions, ServiceSpecificRequest
 from proconsul.envoy.names import is_valid_sni
 from proconsul.rpc import methods
-from proconsul.rpc.blocking import next_change
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.acl.filtering import require
-from proconsul.server.config_entries.admission import OF_SERVICES, require_for_entries
+from proconsul.server.catalog import allocation
+from proconsul.server.config_entries.admission import require_for_entries
 from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import ScanResult
 from proconsul.server.reads import RequestError, Scanner, meta, refuse
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.gateways import destinations
 from proconsul.state.tables import Tables
+from proconsul.state.virtual_ips import find as addresses_of
 from proconsul.state.watch import QueryResult
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps
 
-BATCH_S = 0.25
-"""The services that appear within this time get their addresses in one write."""
-RETENTION_S = 3600.0
-"""How long an unused address stays assigned. Programs may have cached it, and calls to it may fail over."""
 MANUAL_MAX = 8
+UNALLOCATED = str(v.VIRTUAL_NETWORK[0])
+"""No service ever gets this address."""
 
 
 class VirtualIPs:
@@ -59,34 +49,6 @@ class VirtualIPs:
 
     def __init__(self, context: ServerContext) -> None:
         self._context, self._store, self._scanner = context, context.store, Scanner(context)
-        self._decoded: tuple[str, v.VirtualIPTable] = ("", {})
-
-    def _table(self) -> v.VirtualIPTable:
-        value = self._store.metadata.row(v.VIRTUAL_IPS.key()).value
-        if value != self._decoded[0]:
-            self._decoded = (value, v.VIRTUAL_IPS.decode(value) if value else {})
-        return self._decoded[1]
-
-    async def run(self) -> None:
-        """Assigns and releases addresses until it is cancelled."""
-        store, clock = self._store, asyncio.get_running_loop().time
-        expiries: dict[str, float] = {}
-        while True:
-            reads = (store.catalog.version(), store.metadata.version(), self._mesh())
-            watches = [read.watch for read in reads]
-            table, services = self._table(), set[str]()
-            if _uses_transparent_mode(store.tables) or any(row.manual for row in table.values()):
-                _, intentions, watch = await run_steps(store.intentions.all())
-                services = _services(store.tables, intentions)
-                watches.append(watch)
-            unused = table.keys() - map(go_lower, services)
-            expiries = {key: expiries.get(key, clock() + RETENTION_S) for key in unused}
-            expired = {key for key, expiry in expiries.items() if expiry <= clock()}
-            change = partial(_reconcile, services, expired)
-            if (change(table) or {}) != table:
-                await self._context.update_record(v.VIRTUAL_IPS, change)
-            await next_change(watches, min(expiries.values()) - clock() if expiries else None)
-            await asyncio.sleep(BATCH_S)
 
     def _mesh(self) -> QueryResult[c.MeshConfigEntry | None]:
         """The index and the watch are those of all config entries except intentions."""
@@ -94,13 +56,12 @@ class VirtualIPs:
 
     async def lookup(self, request: ServiceSpecificRequest, call: Call) -> str:
         """Returns the virtual IP of a service, or "" if it has none or is hidden from the token."""
-        name, table = request.service_name, self._table()
-        if row := table.get(go_lower(name)):
-            return row.address if call.authorizer.service_read(row.service) else ""
-        # Without a table, no proxy routes by these addresses yet, so they need no reservation.
-        is_in_mesh = go_lower(name) in self._store.tables.connect_names
-        is_shown = is_in_mesh and not table and call.authorizer.service_read(name)
-        return v.free_address(name, ()) if is_shown else ""
+        name, t = request.service_name, self._store.tables
+        if row := addresses_of(t, name):
+            return row.address if call.authorizer.service_read(_spelling(t, row)) else ""
+        # Until allocation is on, no proxy routes by these addresses, so one serves for all.
+        is_in_mesh = go_lower(name) in t.connect_names and not t.has_current_rules
+        return UNALLOCATED if is_in_mesh and call.authorizer.service_read(name) else ""
 
     async def upstreams(
         self, request: v.ImplicitUpstreamsRequest, call: Call
@@ -113,7 +74,7 @@ class VirtualIPs:
         def query() -> Steps[ScanResult]:
             index, intentions, watch = yield from store.intentions.all()
             require_for_entries(store, source, authorizer.service_read)
-            entries, records = self._mesh(), store.metadata.version()
+            entries, records = self._mesh(), store.virtual_ips_version()
             mesh = entries.value or c.MeshConfigEntry()
             defaults = resolve(ServiceConfigRequest(name=source), store.config_entries.find)
             fields = {
@@ -146,42 +107,43 @@ class VirtualIPs:
         self, request: v.ImplicitUpstreamsRequest, intentions: ixn.Ranked, authorizer: Authorizer
     ) -> Iterator[v.ImplicitUpstream]:
         source, find = request.service_name, self._store.config_entries.find
-        table, external = self._table(), destinations(self._store.tables)
+        t = self._store.tables
+        external = destinations(t)
+        names = (_spelling(t, row) for row in t.virtual_ips.values() if not row.service.peer)
         allowed = allowed_destinations(
             intentions.matching(ixn.MATCH_SOURCE, IntentionMatchEntry(c.DEFAULT_NAMESPACE, source)),
-            [*external, *(row.service for row in table.values())],
+            sorted({*external, *filter(is_valid_sni, names)}),
             default_allows=self._context.config.acl.allows_calls_by_default,
         )
         readable = filter(authorizer.service_read, allowed)
         for settings in central_upstreams(source, request.gateway_mode, readable, find):
             if destination := external.get(settings.destination_name):
                 yield v.ImplicitUpstream(settings, destination=destination)
-            elif row := table.get(go_lower(settings.destination_name)):
-                yield v.ImplicitUpstream(settings, (row.address, *row.manual))
+            elif row := addresses_of(t, settings.destination_name):
+                yield v.ImplicitUpstream(settings, (row.address, *(row.manual_ips or ())))
 
     async def assign(self, request: v.ManualVIPsRequest, call: Call) -> v.ManualVIPsResponse:
         """Replaces the manual addresses of a service. Other services that have one of them lose it."""
         require(call.authorizer.mesh_write())
-        wanted, key = set(request.manual_vips or ()), go_lower(request.service)
+        context, name, wanted = self._context, request.service, set(request.manual_vips or ())
         _check_manual(wanted)
-        intentions = (await run_steps(self._store.intentions.all())).value
-        services, losers = _services(self._store.tables, intentions), list[str]()
-        if key not in map(go_lower, services):
-            return v.ManualVIPsResponse()
+        if addresses_of(self._store.tables, name) is None:
+            intentions = (await run_steps(self._store.intentions.all())).value
+            is_found = name in allocation.mesh_services(self._store.tables, intentions)
+            if not is_found or not wanted:
+                return v.ManualVIPsResponse(is_found)
+            await allocation.enable(context)
+            await allocation.reserve(context, [name])
+        return await allocation.assign_manual(context, name, sorted(wanted))
 
-        def change(stored: v.VirtualIPTable | None) -> v.VirtualIPTable:
-            table = v.allocate(stored or {}, services)
-            losers.clear()
-            for other, row in table.items():
-                kept = wanted if other == key else set(row.manual) - wanted
-                table[other] = replace(row, manual=tuple(sorted(kept)))
-                if other != key and table[other] != row:
-                    losers.append(row.service)
-            return table
 
-        if wanted or self._table():
-            await self._context.update_record(v.VIRTUAL_IPS, change)
-        return v.ManualVIPsResponse(True, tuple(losers))
+def _spelling(t: Tables, row: v.ServiceVirtualIP) -> str:
+    """Returns the name that the service has now. Its row keeps the first case of letters for ever."""
+    name = row.name
+    for node, key in t.connect_names.get(go_lower(name), ()):
+        if (name := mesh_name(t.services[node][key])) == row.name:
+            break
+    return name
 
 
 def _check_manual(addresses: set[str]) -> None:
@@ -199,37 +161,6 @@ def _check_manual(addresses: set[str]) -> None:
                 raise RequestError(f"{address} is reserved: choose an address outside {network}")
 
 
-def _reconcile(
-    services: set[str], expired: set[str], table: v.VirtualIPTable | None
-) -> v.VirtualIPTable | None:
-    kept = {key: row for key, row in (table or {}).items() if key not in expired}
-    return v.allocate(kept, services) or None
-
-
-def _uses_transparent_mode(t: Tables) -> bool:
-    proxies = (t.services[node][key].proxy for node, key in t.service_kinds.get(CONNECT_PROXY, ()))
-    return any(proxy.mode == TRANSPARENT for proxy in proxies) or any(
-        isinstance(entry, c.ProxyConfigEntry | c.ServiceConfigEntry) and entry.mode == TRANSPARENT
-        for entry in t.config_entries.values()
-    )
-
-
-def _services(t: Tables, intentions: ixn.Ranked) -> set[str]:
-    """Returns the names that get an address. Entries and intentions also name services that run elsewhere."""
-
-    def names() -> Iterator[str]:
-        for instances in t.connect_names.values():
-            node, key = min(instances)
-            row = t.services[node][key]
-            yield row.proxy.destination_service_name if row.kind == CONNECT_PROXY else row.service
-        links = t.gateway_services.values()
-        yield from (link.service.name for link in links if link.gateway_kind == TERMINATING_GATEWAY)
-        yield from (entry.name for entry in t.config_entries.values() if entry.KIND in OF_SERVICES)
-        yield from (intention.destination_name for intention in intentions.all)
-
-    return set(filter(is_valid_sni, set(names()) - destinations(t).keys()))
-
-
 def virtual_ips(context: ServerContext) -> Subsystem:
     """The methods for transparent proxies, and the routine that assigns addresses."""
     addresses = VirtualIPs(context)
@@ -245,5 +176,5 @@ def virtual_ips(context: ServerContext) -> Subsystem:
             ),
             Endpoint(methods.INTERNAL_ASSIGN_VIRTUAL_IPS, Cost.WRITE, addresses.assign),
         ],
-        leader_routines={"virtual-ips": addresses.run},
+        leader_routines={"virtual-ips": partial(allocation.run, context)},
     )

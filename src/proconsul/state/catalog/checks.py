@@ -16,11 +16,12 @@ from proconsul.state.catalog.indexes import (
     raise_services_of_node,
 )
 from proconsul.state.errors import MISSING_NODE, MISSING_SERVICE, StateError
-from proconsul.state.keys import require_key
+from proconsul.state.keys import require_key, same_node_name
 from proconsul.state.tables import (
     CHECKS,
     NO_SERVICE,
     SERVICES,
+    Tables,
 )
 from proconsul.state.transaction import Transaction
 from proconsul.util.gocase import go_lower
@@ -49,6 +50,8 @@ def ensure_check(tx: Transaction, check: HealthCheck) -> None:
         if service is None:
             raise StateError(MISSING_SERVICE)
         check = replace(check, service_name=service.service, service_tags=service.tags)
+    if existing is not None and t.has_current_rules and _is_unchanged(t, existing, check):
+        return  # Consul 1.8 writes the row anyway
     modified = existing is None or not existing.is_same(check)
     if modified:
         if service is not None:
@@ -81,6 +84,10 @@ def ensure_check(tx: Transaction, check: HealthCheck) -> None:
     tx.bump(CHECKS)
     if existing != check:
         tx.touch(CHECKS, ("node-checks", node), ("check-service", go_lower(check.service_name)))
+
+
+def _is_unchanged(t: Tables, old: HealthCheck, new: HealthCheck) -> bool:
+    return same_node_name(t, old.node, new.node) and old.is_same(replace(new, node=old.node))
 
 
 def _raise_former_services(tx: Transaction, check: HealthCheck) -> None:

@@ -7,8 +7,41 @@ a service is deleted, its index is deleted too, and `service_last_extinction` ta
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
+
+from proconsul.state.tables import CHECKS, EXTINCTION, NODE_EXTINCTION, NODES, SERVICES
 from proconsul.state.transaction import Transaction
 from proconsul.util.gocase import go_lower
+
+LOCAL_PEER = "peer.~:"
+"""Since 1.13, Consul puts this before the indexes of its own catalog. We do so only in snapshots."""
+_UNUSED = ("node.", NODE_EXTINCTION, "kind_service_names.", "mesh-topology")
+"""Consul's indexes that we do not maintain. No command reads them."""
+
+
+def from_snapshot(rows: dict[str, int]) -> dict[str, int]:
+    """Returns the index table of a snapshot under our keys, which are those of Consul 1.8."""
+    keys = sorted(
+        rows, key=lambda key: key.startswith(LOCAL_PEER)
+    )  # a plain key may be a stale one
+    renamed = {key.removeprefix(LOCAL_PEER): rows[key] for key in keys}
+    return {key: index for key, index in renamed.items() if not key.startswith(_UNUSED)}
+
+
+def for_current_snapshot(rows: dict[str, int], nodes: Iterable[str]) -> Iterator[tuple[str, int]]:
+    """Yields the index table as Consul 1.16 reads it.
+
+    Each node gets the index of all nodes, so that none falls. Consul derives the other unused ones itself.
+    """
+    for key, index in sorted(rows.items()):
+        has_moved = key == EXTINCTION or key.startswith("service.")
+        if not has_moved:
+            yield key, index
+        if has_moved or key in (NODES, SERVICES, CHECKS) or key.startswith("service_kind."):
+            yield LOCAL_PEER + key, index
+    if NODES in rows:
+        yield LOCAL_PEER + NODE_EXTINCTION, rows[NODES]
+        yield from ((f"{LOCAL_PEER}node.{node}", rows[NODES]) for node in nodes)
 
 
 def service_index(name: str) -> str:

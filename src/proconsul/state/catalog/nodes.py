@@ -19,7 +19,7 @@ from proconsul.state.catalog.indexes import (
 )
 from proconsul.state.catalog.services import delete_services, ensure_service
 from proconsul.state.errors import StateError
-from proconsul.state.keys import require_key
+from proconsul.state.keys import require_key, same_node_name
 from proconsul.state.tables import (
     COORDINATES,
     NODE_EXTINCTION,
@@ -50,7 +50,7 @@ def ensure_registration(tx: Transaction, request: RegisterRequest) -> None:
                 raise StateError(f"failed inserting service: {error}") from error
     for check in ([request.check] if request.check else []) + (request.checks or []):
         # Older snapshots may spell the name in two ways, because the node was registered in both.
-        if check.node != request.node and not (
+        if not same_node_name(tx.t, check.node, request.node) and not (
             tx.preserve and go_lower(check.node) == go_lower(request.node)
         ):
             raise StateError(f'check node "{check.node}" does not match node "{request.node}"')
@@ -69,7 +69,7 @@ def ensure_node(tx: Transaction, node: Node) -> None:
     existing: Node | None = None
     if node.id:
         if (existing := node_by_id(t, node.id)) is not None:
-            if existing.node != node.node:
+            if not same_node_name(t, existing.node, node.node):
                 reason = _name_conflict(tx, node, clash_without_id=False)
                 if reason:
                     raise StateError(
@@ -85,9 +85,14 @@ def ensure_node(tx: Transaction, node: Node) -> None:
     if existing is None:
         existing = t.nodes.get(key)
     if existing is not None:
-        if node.is_same(existing):
+        is_same_name = same_node_name(t, node.node, existing.node)
+        compared = replace(node, node=existing.node) if is_same_name else node
+        if compared.is_same(existing):
             return
-        node = replace(node, create_index=existing.create_index, modify_index=tx.index)
+        if t.has_current_rules and replace(compared, locality=existing.locality).is_same(existing):
+            node = replace(existing, locality=node.locality)  # Consul drops this change (ADR 26)
+        else:
+            node = replace(node, create_index=existing.create_index, modify_index=tx.index)
     elif not tx.preserve or node.create_index == 0:
         node = replace(node, create_index=tx.index, modify_index=tx.index)
     stored = t.nodes.get(key)
@@ -139,7 +144,9 @@ def delete_node(tx: Transaction, name: str) -> None:
         return
     for check_id in list(t.checks.get(key, ())):
         delete_check(tx, key, check_id)
-    delete_services(tx, key, list(t.services.get(key, ())))
+    delete_services(
+        tx, key, sorted(t.services.get(key, ()))
+    )  # the order decides the free virtual IP
     if key in t.coordinates:
         tx.remove(t.coordinates, key)
         tx.bump(COORDINATES)

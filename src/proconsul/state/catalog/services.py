@@ -12,22 +12,28 @@ from proconsul.domain.catalog import (
     DEFAULT_WEIGHTS,
     NodeService,
     connect_target,
+    mesh_name,
 )
+from proconsul.domain.config_entries.kinds import ConfigEntry
 from proconsul.domain.definitions import with_stored_sidecar
+from proconsul.domain.gateways import services_behind
 from proconsul.domain.validate import check_service_meta
-from proconsul.state import gateways
+from proconsul.domain.virtual_ips import GATEWAY_TAG
+from proconsul.state import gateways, virtual_ips
 from proconsul.state.catalog.checks import delete_checks_of_instance
 from proconsul.state.catalog.indexes import (
     raise_service,
     service_index,
 )
 from proconsul.state.errors import MISSING_NODE, StateError
-from proconsul.state.keys import require_key
+from proconsul.state.keys import require_key, same_node_name
 from proconsul.state.tables import (
     CHECKS,
     EXTINCTION,
     NO_SERVICE,
+    NODES,
     SERVICES,
+    VIRTUAL_IPS,
     InstanceKey,
     Tables,
 )
@@ -56,30 +62,67 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> None:
     gateways.service_written(tx, service)
     weights = service.weights
     row = replace(
-        with_stored_sidecar(service),
+        with_stored_sidecar(virtual_ips.with_tags(tx, service)),
         weights=weights if weights is not None and weights.is_valid() else DEFAULT_WEIGHTS,
         locally_registered_as_sidecar=False,
     )
     key = (go_lower(node), go_lower(service.id))
-    existing = tx.t.service(node, service.id)
-    is_linked = False
-    if existing is not None:
-        if existing.is_same(row) and node == tx.t.node_spellings.get(key[0], {}).get(
-            key[1], key[0]
-        ):
+    existing = tx.t.service(*key)
+    if existing is None:
+        if not tx.preserve:
+            row = replace(row, create_index=tx.index, modify_index=tx.index)
+    else:
+        is_same_node = same_node_name(tx.t, node, _node_spelling(tx.t, key))
+        if is_same_node and existing.is_same(row):
             return
+        keeps_index = tx.preserve or (is_same_node and _consul_misses(tx.t, existing, row))
         row = replace(
             row,
             create_index=existing.create_index,
-            modify_index=existing.modify_index if tx.preserve else tx.index,
+            modify_index=existing.modify_index if keeps_index else tx.index,
         )
+    _put(tx, node, row)
+
+
+def _consul_misses(t: Tables, old: NodeService, new: NodeService) -> bool:
+    """Returns True for a change that Consul 1.16 drops. We store it under the same modify index (ADR 26)."""
+    return t.has_current_rules and old.is_same(
+        replace(new, socket_path=old.socket_path, locality=old.locality)
+    )
+
+
+def _node_spelling(t: Tables, key: InstanceKey) -> str:
+    return t.node_spellings.get(key[0], {}).get(key[1], key[0])
+
+
+def retag_gateway(tx: Transaction, old: ConfigEntry | None, new: ConfigEntry) -> None:
+    """Gives a terminating gateway's instances the virtual IPs of its new entry, and releases the others."""
+    t, tags = tx.t, virtual_ips.gateway_tags(tx, new)
+    for key in list(t.service_names.get(go_lower(new.name), ())):
+        row = t.services[key[0]][key[1]]
+        tagged = (row.tagged_addresses or {}).items()
+        wanted = {tag: to for tag, to in tagged if not tag.startswith(GATEWAY_TAG)} | tags
+        if wanted != row.tagged_addresses:
+            # Consul's copy of the row has empty collections in place of nil, which compare as different.
+            row = replace(row, tags=row.tags or [], meta=row.meta or {}, tagged_addresses=wanted)
+            _put(tx, _node_spelling(t, key), replace(row, modify_index=tx.index))
+    for link in services_behind(old) if old else ():
+        name = link.service.name
+        if GATEWAY_TAG + name not in tags and go_lower(name) not in t.connect_names:
+            virtual_ips.release(tx, name, former_gateway=new.name)
+
+
+def _put(tx: Transaction, node: str, row: NodeService) -> None:
+    """Inserts or replaces an instance that has its indexes."""
+    key = (go_lower(node), go_lower(row.id))
+    existing = tx.t.service(*key)
+    is_linked = False
+    if existing is not None:
         if not (is_linked := _linked_fields(existing) == _linked_fields(row)):
             _unlink_service(tx, key, existing)
         if (existing.service, existing.kind) != (row.service, row.kind):
             tx.raise_local(("service", go_lower(existing.service)), ("kind", existing.kind))
             _note_extinct_spelling(tx, existing.service)
-    elif not tx.preserve:
-        row = replace(row, create_index=tx.index, modify_index=tx.index)
     tx.t.node_changes(key[0])
     tx.put(tx.group(tx.t.services, key[0]), key[1], row)
     if node == key[0]:
@@ -95,7 +138,9 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> None:
         tx.touch(("connect", target))
     tx.raise_to(SERVICES, row.modify_index) if tx.preserve else tx.bump(SERVICES)
     tx.touch(SERVICES, ("node-services", key[0]))
-    raise_service(tx, row.service, row.kind, row.modify_index)
+    raise_service(tx, row.service, row.kind, row.modify_index if tx.preserve else tx.index)
+    if tx.t.has_current_rules:
+        tx.raise_to(NODES, tx.index)
 
 
 def delete_services(tx: Transaction, node: str, service_ids: Iterable[str]) -> None:
@@ -111,6 +156,10 @@ def delete_services(tx: Transaction, node: str, service_ids: Iterable[str]) -> N
         tx.ungroup(t.node_spellings, node, service_id)
         _unlink_service(tx, (node, service_id), row)
         affected[row.service, row.kind] = None
+        if t.has_current_rules:
+            tx.raise_to(NODES, tx.index)
+            virtual_ips.release(tx, row.service)
+        gateways.service_deleted(tx, row)
     for name, kind in affected:
         tx.bump(CHECKS)
         tx.bump(SERVICES)
@@ -121,7 +170,6 @@ def delete_services(tx: Transaction, node: str, service_ids: Iterable[str]) -> N
         else:
             tx.remove(t.index, service_index(name))
             tx.bump(EXTINCTION)
-            gateways.service_vanished(tx, name)
 
 
 def _has_spelling(t: Tables, name: str) -> bool:
@@ -161,6 +209,7 @@ def _link_service(tx: Transaction, key: InstanceKey, row: NodeService) -> None:
         tx.put(tx.group(tx.t.service_kinds, row.kind), key, None)
     if target := connect_target(row):
         tx.put(tx.group(tx.t.connect_names, target), key, name)
+        _note_respelling(tx, row)
 
 
 def _unlink_service(tx: Transaction, key: InstanceKey, row: NodeService) -> None:
@@ -174,3 +223,11 @@ def _unlink_service(tx: Transaction, key: InstanceKey, row: NodeService) -> None
     if target:
         tx.ungroup(tx.t.connect_names, target, key)
         tx.raise_local(("connect", target))
+        _note_respelling(tx, row)
+
+
+def _note_respelling(tx: Transaction, row: NodeService) -> None:
+    """Wakes the readers of virtual IPs if an instance spells its service differently than the address."""
+    address = virtual_ips.find(tx.t, mesh_name(row))
+    if address is not None and address.name != mesh_name(row):
+        tx.raise_local(VIRTUAL_IPS)

@@ -12,24 +12,16 @@ from server_support import running, server_config
 
 from proconsul.agent.proxies.transparent import DIRECT_MAX, TAGGED_MAX, _Claim, _claims, _granted
 from proconsul.domain import virtual_ips as v
+from proconsul.domain.catalog import ServiceName
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.envoy.transparent import Dialed
 from proconsul.rpc import methods
-from proconsul.server.catalog import virtual_ips
+from proconsul.server.catalog import allocation
 from proconsul.server.server import Server
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ProconsulError
-
-
-def test_a_collision_moves_the_newcomer_only() -> None:
-    old = v.VirtualIP("old", v.free_address("new", ()))
-    table = v.allocate({"old": old}, {"new", "NEW", "old"})
-    assert table.keys() == {"old", "new"}
-    assert table["old"] == old
-    assert table["new"].address != old.address
-    assert ip_address(table["new"].address) in v.VIRTUAL_NETWORK
 
 
 @pytest.mark.parametrize(("port", "granted"), [(0, []), (443, []), (80, ["other", "payments"])])
@@ -72,9 +64,8 @@ def test_invalid_settings_are_refused(fields: dict[str, Any], error: str) -> Non
         from_map({"Kind": "service-defaults", "Name": "a", **fields}).normalize().validate()
 
 
-def test_addresses_are_stored_only_while_they_are_needed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(virtual_ips, "RETENTION_S", 0.1)
-    monkeypatch.setattr(virtual_ips, "BATCH_S", 0)
+def test_addresses_are_stored_only_once_they_are_needed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(allocation, "BATCH_S", 0)
 
     async def test() -> None:
         server = Server(server_config("s1", bootstrap=True), Metrics())
@@ -91,20 +82,26 @@ def test_addresses_are_stored_only_while_they_are_needed(monkeypatch: pytest.Mon
             await write("service-intentions", "*", Sources=[{"Name": "web", "Action": "deny"}])
             await write("service-intentions", "db", Sources=[{"Name": "*", "Action": "allow"}])
             await write("service-resolver", "other")
-            assert not server.store.metadata.has_records()
+            assert not server.store.tables.has_current_rules
             central = {"Defaults": {"ConnectTimeoutMs": 7}}
             await write("service-defaults", "web", Mode="transparent", UpstreamConfig=central)
-            await until(server.store.metadata.has_records)
+            await until(lambda: len(server.store.tables.virtual_ips) == 3)
             assert not (await assign("missing", "10.0.0.1")).found
             await assign("other", "10.0.0.1")
-            assert (await assign("db", "10.0.0.1")).unassigned_from == ("other",)
+            assert (await assign("db", "10.0.0.1")).unassigned_from == [
+                v.PeeredServiceName(ServiceName("other"))
+            ]
             request = v.ImplicitUpstreamsRequest(datacenter="dc1", service_name="web")
             (db,) = (await server.call(methods.INTERNAL_IMPLICIT_UPSTREAMS, request)).upstreams
-            assert db.addresses == (v.free_address("db", ()), "10.0.0.1")
+            assert db.addresses == ("240.0.0.1", "10.0.0.1")
             assert db.settings.config == {"connect_timeout_ms": 7}
+            assert server.store.tables.nodes.keys() <= {"s1"}
+
+            former = '{"db": {"service": "db", "address": "241.2.3.4", "manual": ["10.0.0.2"]}}'
+            await server.context.set_metadata("proconsul/virtual-ips:", former)
             await write("service-defaults", "web")
-            await assign("db")
             await until(lambda: not server.store.metadata.has_records())
+            assert server.store.tables.virtual_ips["", "db"].manual_ips == ["10.0.0.2"]
 
     asyncio.run(test())
 

@@ -1,0 +1,142 @@
+"""Allocates and releases virtual IPs as a side effect of other commands (`agent/consul/state/catalog.go`).
+
+No log entry names an address. Every server counts for itself, so it must allocate and release at exactly the
+same commands as Consul does (ADR 26). A restore allocates nothing.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from proconsul.domain import virtual_ips as v
+from proconsul.domain.catalog import NodeService, ServiceAddress, ServiceName, mesh_name
+from proconsul.domain.config_entries import kinds as c
+from proconsul.domain.gateways import services_behind
+from proconsul.state.errors import StateError
+from proconsul.state.keys import require_key
+from proconsul.state.tables import VIRTUAL_IPS, Tables, entry_key
+from proconsul.state.transaction import Transaction
+from proconsul.util.gocase import go_lower
+
+_KINDS = (
+    c.SERVICE_DEFAULTS, c.SERVICE_RESOLVER, c.SERVICE_SPLITTER, c.SERVICE_ROUTER, c.SERVICE_INTENTIONS,
+)  # fmt: skip
+"""A service with such an entry has an address, even without instances."""
+
+
+def find(t: Tables, service: str) -> v.ServiceVirtualIP | None:
+    """Returns the addresses of a local service. The case of letters does not matter."""
+    return t.virtual_ips.get(("", go_lower(service)))
+
+
+def allocate(tx: Transaction, service: str, peer: str = "") -> str:
+    """Returns a service's address, which may be new. Raises `StateError` if none is left."""
+    name = v.PeeredServiceName(ServiceName(service), peer)
+    if (row := tx.t.virtual_ips.get(_key(name))) is None:
+        require_key(service, "service virtual IP entry")
+        row = v.ServiceVirtualIP(name, _take_free(tx).raw_ip, None, tx.index, tx.index)
+        _put(tx, row)
+    return row.address
+
+
+def _take_free(tx: Transaction) -> v.FreeVirtualIP:
+    free = tx.t.free_virtual_ips
+    if (released := free.get(False)) is not None:
+        tx.remove(free, False)
+        return released
+    offset = v.offset_of(free.get(True, v.FreeVirtualIP()).raw_ip) + 1
+    if offset >= v.VIRTUAL_NETWORK.num_addresses - 2:
+        raise StateError("cannot allocate any more unique service virtual IPs")
+    tx.put(free, True, v.FreeVirtualIP(v.raw_offset(offset), is_counter=True))
+    return free[True]
+
+
+def release(tx: Transaction, service: str, former_gateway: str | None = None) -> None:
+    """Frees a service's address unless it has an instance, an entry or another terminating gateway.
+
+    As in Consul, a sidecar without its service does not hold the address.
+    """
+    t, key = tx.t, go_lower(service)
+    row = find(t, service)
+    if row is None or not t.has_current_rules or key in t.service_names:
+        return
+    if any((kind, key) in t.config_entries for kind in _KINDS):
+        return
+    links = (t.gateway_services[at] for at in t.gateway_names.get(key, ()))
+    if t.has_flag(v.ENABLED_FOR_GATEWAYS) and any(
+        link.gateway_kind == c.TERMINATING_GATEWAY and link.gateway.name != former_gateway
+        for link in links
+    ):
+        return
+    tx.remove(t.virtual_ips, _key(row.service))
+    tx.put(t.free_virtual_ips, False, v.FreeVirtualIP(row.raw_ip))
+    tx.bump(VIRTUAL_IPS)
+    tx.touch(VIRTUAL_IPS)
+
+
+def holds_address(entry: c.ConfigEntry) -> bool:
+    """Returns True if writing the entry allocates an address for its name, and deleting it releases one."""
+    is_pattern = entry.KIND == c.SERVICE_INTENTIONS and c.WILDCARD in entry.name
+    return entry.KIND in _KINDS and not is_pattern
+
+
+def with_tags(tx: Transaction, service: NodeService) -> NodeService:
+    """Returns an instance with the virtual IPs of the services that it represents, and allocates these."""
+    if tx.preserve:
+        return service
+    tags = None
+    if (name := mesh_name(service)) and tx.t.has_current_rules:
+        tags = {v.TAG: ServiceAddress(allocate(tx, name), service.port)}
+    if service.kind == c.TERMINATING_GATEWAY and tx.t.has_flag(v.ENABLED_FOR_GATEWAYS):
+        entry = tx.t.config_entries.get(entry_key(service.kind, service.service))
+        if entry is not None:
+            tags = (tags or {}) | gateway_tags(tx, entry)
+    if tags is None:
+        return service
+    return replace(service, tagged_addresses=(service.tagged_addresses or {}) | tags)
+
+
+def gateway_tags(tx: Transaction, entry: c.ConfigEntry) -> dict[str, ServiceAddress]:
+    """Allocates and returns the tagged addresses of a terminating gateway. `*` counts as a name."""
+    names = (link.service.name for link in services_behind(entry))
+    return {v.GATEWAY_TAG + name: ServiceAddress(allocate(tx, name)) for name in names}
+
+
+def assign_manual(tx: Transaction, request: v.ServiceVirtualIP) -> v.ManualVIPsResponse:
+    """Replaces the manual addresses of a service. Other services that have one of them lose it."""
+    rows, wanted = tx.t.virtual_ips, set(request.manual_ips or ())
+    if (own := rows.get(_key(request.service))) is None:
+        return v.ManualVIPsResponse()
+    taken = wanted - {""}
+    losers = [
+        row
+        for row in rows.values()
+        if row.manual_ips and row.name != request.name and not taken.isdisjoint(row.manual_ips)
+    ]
+    for row in losers:
+        kept = [address for address in row.manual_ips or () if address not in wanted]
+        _put(tx, replace(row, manual_ips=kept or None, modify_index=tx.index))
+    _put(tx, replace(own, manual_ips=request.manual_ips, modify_index=tx.index))
+    return v.ManualVIPsResponse(True, [row.service for row in losers] or None)
+
+
+def restore(tx: Transaction, row: v.ServiceVirtualIP) -> None:
+    """Inserts a row of a snapshot. Raises `WireError` if it is damaged."""
+    service = v.PeeredServiceName(ServiceName(row.name or row.service.name or ""), row.service.peer)
+    _put(tx, replace(row, service=service, raw_ip=v.raw_offset(v.offset_of(row.raw_ip))))
+
+
+def restore_free(tx: Transaction, row: v.FreeVirtualIP) -> None:
+    """Inserts the counter or the free address of a snapshot. Raises `WireError` if it is damaged."""
+    row = replace(row, raw_ip=v.raw_offset(v.offset_of(row.raw_ip)))
+    tx.put(tx.t.free_virtual_ips, row.is_counter, row)
+
+
+def _key(name: v.PeeredServiceName) -> tuple[str, str]:
+    return go_lower(name.peer), go_lower(name.service_name.name)
+
+
+def _put(tx: Transaction, row: v.ServiceVirtualIP) -> None:
+    tx.put(tx.t.virtual_ips, _key(row.service), row)
+    tx.raise_to(VIRTUAL_IPS, row.modify_index)
+    tx.touch(VIRTUAL_IPS)
