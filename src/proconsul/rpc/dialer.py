@@ -26,6 +26,7 @@ class Purpose(Enum):
     RPC_MULTI = (4, "consul/rpc-multi")
     RPC_SNAPSHOT = (5, "consul/rpc-snapshot")
     RPC_GOSSIP = (6, "consul/rpc-gossip")
+    RPC_GRPC = (8, "consul/rpc-grpc")
     WAN_GOSSIP_PACKET = (None, "consul/wan-gossip/packet")
     WAN_GOSSIP_STREAM = (None, "consul/wan-gossip/stream")
 

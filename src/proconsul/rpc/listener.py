@@ -1,6 +1,6 @@
 """The server port (8300). Its first byte says what a connection is for.
 
-Follows `handleConn` and `handleNativeTLS` in agent/consul/rpc.go. A first byte above 7 begins a TLS
+Follows `handleConn` and `handleNativeTLS` in agent/consul/rpc.go. A first byte above 9 begins a TLS
 ClientHello. This is native TLS: the ALPN name says what the connection is for, and the client
 certificate is verified, except for enrolment. Any other first byte is a type byte. This module also decides
 which certificate may do what: Raft and WAN gossip need a server name in it (`docs/divergence.md`).
@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
 from typing import TypeAlias
 
@@ -43,7 +43,7 @@ from proconsul.util.address import host_port
 
 log = logging.getLogger("proconsul.rpc")
 
-TYPE_BYTE_MAX = 7
+TYPE_BYTE_MAX = 9
 ALPN_NAMES = tuple(purpose.alpn for purpose in Purpose)
 _BY_ALPN = {purpose.alpn: purpose for purpose in Purpose}
 _BY_TYPE_BYTE = {p.type_byte: p for p in Purpose if p.type_byte is not None}
@@ -59,6 +59,8 @@ DRAIN_S = 10.0
 
 StreamHandler: TypeAlias = Callable[[PushStream], Awaitable[None]]
 """Owns the stream until it returns. Then the connection is closed."""
+StreamSlot: TypeAlias = Callable[[], contextlib.AbstractContextManager[None]]
+"""Counts one of a client's streams. Entering it raises `StreamError` beyond the limit."""
 
 
 class ListenerConfig(Struct, frozen=True):
@@ -79,7 +81,7 @@ class ListenerConfig(Struct, frozen=True):
 class Handlers(Struct, frozen=True):
     """The handlers by purpose. `on_rpc` gets single connections and every multiplexed stream.
 
-    `on_rpc`, `on_snapshot`, `on_insecure_rpc` and `on_enrolment` run on the main loop.
+    `on_rpc`, `on_grpc`, `on_snapshot`, `on_insecure_rpc` and `on_enrolment` run on the main loop.
     """
 
     on_rpc: StreamHandler
@@ -89,6 +91,7 @@ class Handlers(Struct, frozen=True):
     on_wan_stream: StreamHandler
     on_insecure_rpc: StreamHandler | None = None
     on_enrolment: StreamHandler | None = None
+    on_grpc: Callable[[StreamSlot, PushStream], Awaitable[None]] | None = None
 
 
 class RpcListener:
@@ -279,6 +282,10 @@ class RpcListener:
                 await self._on_main_loop(
                     partial(self._multiplex, connection.key), stream, connection
                 )
+            case Purpose.RPC_GRPC:
+                if handlers.on_grpc is not None:
+                    slot = partial(self._stream_slot, connection.key, stream.peer)
+                    await self._on_main_loop(partial(handlers.on_grpc, slot), stream, connection)
             case Purpose.RAFT:
                 self._metrics.incr("consul.rpc.raft_handoff")
                 await handlers.on_raft(stream)
@@ -346,6 +353,14 @@ class RpcListener:
                 "rpc_max_conns_per_client to allow more: conn=%s", _from(peer),
             )  # fmt: skip
             raise StreamError("too many streams")
+
+    @contextlib.contextmanager
+    def _stream_slot(self, client: str, peer: PeerInfo) -> Iterator[None]:
+        self._admit_stream(client, peer)
+        try:
+            yield
+        finally:
+            self._streams.release(client)
 
     async def _serve(self, stream: PushStream) -> None:
         try:

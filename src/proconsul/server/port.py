@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING
 
 from proconsul.rpc import insecure
 from proconsul.rpc.enrolment import serve_enrolment
-from proconsul.rpc.listener import Handlers, ListenerConfig, RpcListener
+from proconsul.rpc.listener import Handlers, ListenerConfig, RpcListener, StreamSlot
 from proconsul.rpc.server_session import RpcServerSession
 from proconsul.runtime.loops import EventLoop, LoopThread
+from proconsul.runtime.workers import load
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError
 
@@ -22,6 +23,8 @@ if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
     from proconsul.server.gateway_federation import Federation
     from proconsul.server.operator.snapshots import Snapshots
+    from proconsul.server.routes import ServerRoutes
+    from proconsul.server.streaming.publisher import EventPublisher
 
 log = logging.getLogger("proconsul.server")
 
@@ -38,11 +41,14 @@ class ServerPort:
         raft: RaftNode,
         snapshots: Snapshots,
         federation: Federation | None,
+        routes: ServerRoutes,
+        publisher: EventPublisher,
     ) -> None:
         """`own` is the event loop on which connections are accepted."""
         config, identity = context.config, context.config.identity
         self._address, self._own, self._metrics = config.rpc_bind, own, context.metrics
         self._forwarder = forwarder
+        self._grpc_parts = context, routes, publisher, forwarder.dispatch
         listener_config = ListenerConfig(
             identity.datacenter,
             identity.domain,
@@ -54,6 +60,7 @@ class ServerPort:
         )
         handlers = Handlers(
             on_rpc=self._serve_rpc,
+            on_grpc=self._serve_grpc,
             on_raft=raft.serve,
             on_snapshot=snapshots.serve,
             on_wan_packet=federation.ingest_packets if federation else _refuse,
@@ -88,6 +95,11 @@ class ServerPort:
         await RpcServerSession(
             stream, self._forwarder.dispatch, self._metrics, shared=self._listener.shared
         ).serve()
+
+    async def _serve_grpc(self, slot: StreamSlot, stream: PushStream) -> None:
+        # Only later versions of Consul use gRPC, so most servers never load it.
+        module = await load("proconsul.server.grpc.services")
+        await module.GrpcServices(*self._grpc_parts).serve(stream, self._listener.shared, slot)
 
     async def _serve_insecure_rpc(self, stream: PushStream) -> None:
         dispatch = insecure.only_insecure(self._forwarder.dispatch)

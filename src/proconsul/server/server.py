@@ -140,6 +140,8 @@ class Server:
             self.raft,
             self.snapshots,
             self.federation,
+            self.routes,
+            self.publisher,
         )
 
     # -- composition -----------------------------------------------------------------------

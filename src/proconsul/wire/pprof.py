@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
+from proconsul.wire.protobuf import field
 from proconsul.wire.varint import varint
 
 
@@ -34,15 +35,15 @@ def encode_profile(
     """
     tables = _Tables()
     types = [_value_type(tables, *kind) for kind in kinds]
-    fields = [_message(1, value_type) for value_type in types]
+    fields = [field(1, value_type) for value_type in types]
     for stack, values in samples.items():
         locations = b"".join(varint(tables.location(frame)) for frame in stack)
         numbers = b"".join(map(varint, values))
-        fields.append(_message(2, _message(1, locations) + _message(2, numbers)))
+        fields.append(field(2, field(1, locations) + field(2, numbers)))
     fields += tables.encoded
-    fields += (_message(6, text.encode("utf-8", "replace")) for text in tables.texts)
-    fields += _number(9, unix_ns), _number(10, duration_ns)
-    fields += _message(11, types[-1]), _number(12, period)
+    fields += (field(6, text.encode("utf-8", "replace")) for text in tables.texts)
+    fields += field(9, unix_ns), field(10, duration_ns)
+    fields += field(11, types[-1]), field(12, period)
     import gzip  # idle agents do not load it
 
     return gzip.compress(b"".join(fields), compresslevel=1, mtime=0)
@@ -64,8 +65,8 @@ class _Tables:
         found = self._locations.get(frame)
         if found is None:
             found = self._locations[frame] = len(self._locations) + 1
-            line = _number(1, self._function(frame)) + _number(2, frame.line)
-            self.encoded.append(_message(4, _number(1, found) + _message(4, line)))
+            line = field(1, self._function(frame)) + field(2, frame.line)
+            self.encoded.append(field(4, field(1, found) + field(4, line)))
         return found
 
     def _function(self, frame: Frame) -> int:
@@ -75,17 +76,9 @@ class _Tables:
             found = self._functions[key] = len(self._functions) + 1
             name, file = self.text(frame.function), self.text(frame.file)
             fields = ((1, found), (2, name), (3, name), (4, file))
-            self.encoded.append(_message(5, b"".join(_number(*field) for field in fields)))
+            self.encoded.append(field(5, b"".join(field(*pair) for pair in fields)))
         return found
 
 
 def _value_type(tables: _Tables, kind: str, unit: str) -> bytes:
-    return _number(1, tables.text(kind)) + _number(2, tables.text(unit))
-
-
-def _number(field: int, value: int) -> bytes:
-    return varint(field << 3) + varint(value)
-
-
-def _message(field: int, body: bytes) -> bytes:
-    return varint(field << 3 | 2) + varint(len(body)) + body
+    return field(1, tables.text(kind)) + field(2, tables.text(unit))

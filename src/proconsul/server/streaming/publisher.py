@@ -187,6 +187,12 @@ class Subscription:
         )
         return Event(event.index, event.is_snapshot, upserts, deletes + [row for row, _ in hidden])
 
+    def delivered_rows(self) -> Steps[list[Any] | None]:
+        """Returns the rows that the subscriber has, even after a reset; None before its snapshot."""
+        if self._seen is None:
+            return None
+        return (yield from self._visible_event(None, self._seen)).upserts
+
     def close(self) -> None:
         """Ends the subscription. It may be called twice."""
         self._publisher.unsubscribe(self)

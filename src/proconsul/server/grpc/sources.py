@@ -1,0 +1,91 @@
+"""The events of a subscription: from this server's publisher, or from another datacenter (ADR 28).
+
+A client that is told to reset has an empty result until its next snapshot, and shows it to blocking queries
+that time out. So both sources yield at most one snapshot, and express all else as deltas.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Hashable
+from contextlib import closing, suppress
+from typing import Any
+
+from proconsul.domain.mesh_requests import ConfigEntryQuery
+from proconsul.domain.options import DCSpecificRequest, ServiceSpecificRequest
+from proconsul.rpc import methods
+from proconsul.rpc.caller import RpcCaller
+from proconsul.runtime.scheduler import run_steps
+from proconsul.server.streaming.publisher import Event, EventPublisher, SubscriptionResetError
+from proconsul.server.streaming.topics import Subject, Topic
+from proconsul.util.steps import Steps, filter_rows, map_rows
+
+REMOTE_WAIT_NS = 60 * 10**9
+"""Consul's servers notice a revoked token only when a blocking query returns."""
+REMOTE_PAUSE_S = 0.1
+"""The pause after a blocking query that returned nothing new."""
+
+
+async def local_events(
+    publisher: EventPublisher, subject: Subject, token: str, index: int
+) -> AsyncGenerator[Event, None]:
+    """Yields a snapshot unless `index` is current, and then deltas. Raises as `publisher.subscribe` does."""
+    held: list[Any] | None = None
+    while True:
+        subscription = await publisher.subscribe(subject, token, index)
+        with closing(subscription), suppress(SubscriptionResetError):
+            if held is not None:
+                snapshot = await subscription.next()
+                steps, held = _delta(subject, held, snapshot.upserts, snapshot.index), None
+                yield await run_steps(steps, internal=True)
+            while True:
+                yield await subscription.next()
+        index = 0
+        if held is None:
+            held = await run_steps(subscription.delivered_rows(), internal=True)
+
+
+async def remote_events(
+    call: RpcCaller, subject: Subject, token: str, datacenter: str
+) -> AsyncGenerator[Event, None]:
+    """Yields a snapshot, and then the deltas between blocking queries. Raises their errors."""
+    options = {"token": token, "datacenter": datacenter, "max_query_time_ns": REMOTE_WAIT_NS}
+    index, held = await _query(call, subject, **options, allow_stale=True)
+    yield Event(index, True, held, [])
+    while True:
+        new, rows = await _query(call, subject, **options, allow_stale=True, min_query_index=index)
+        if new < index:  # the leader knows whether this is a restore or a follower that lags
+            new, rows = await _query(call, subject, **options)
+        event = await run_steps(_delta(subject, held, rows, new), internal=True)
+        if event.upserts or event.deletes or new != index:
+            yield event
+        else:
+            await asyncio.sleep(REMOTE_PAUSE_S)
+        index, held = new, rows
+
+
+async def _query(call: RpcCaller, subject: Subject, **options: Any) -> tuple[int, list[Any]]:
+    """Returns the index and the rows of the ordinary RPC for a subject."""
+    response: Any
+    if subject.is_health:
+        options.update(service_name=subject.name, connect=subject.topic is Topic.CONNECT)
+        response = await call(methods.HEALTH_SERVICE_NODES, ServiceSpecificRequest(**options))
+        rows = response.nodes
+    elif subject.topic is Topic.SERVICE_LIST:
+        response = await call(methods.CATALOG_SERVICE_LIST, DCSpecificRequest(**options))
+        rows = [service.name for service in response.services or ()]
+    else:
+        query = ConfigEntryQuery(kind=subject.kind, **options)
+        response = await call(methods.CONFIG_ENTRY_LIST, query)
+        name = subject.name.lower()
+        rows = [entry for entry in response.entries or () if name in {"", entry.name.lower()}]
+    return max(response.index, 1), rows or []
+
+
+def _delta(subject: Subject, old: list[Any], new: list[Any], index: int) -> Steps[Event]:
+    def key(row: Any) -> Hashable:
+        return (row.node.node, row.service.id) if subject.is_health else getattr(row, "name", row)
+
+    remaining = dict((yield from map_rows(old, lambda row: (key(row), row))))
+    upserts = yield from filter_rows(new, lambda row: remaining.pop(key(row), None) != row)
+    return Event(index, False, upserts, list(remaining.values()))
