@@ -136,7 +136,8 @@ def test_a_slow_subscriber_gets_merged_changes_in_messages_of_bounded_size(site:
             site.register("large", "z")
             seen: list[str] = []
             while "+z" not in seen:
-                assert len(event := await client.receive(stream)) < 1.1e6
+                event = await client.receive(stream)
+                assert len(event) < 1.1e6
                 seen += nodes(unbatched(event))
             assert len(set(seen)) == 16
             assert len(seen) < 30

@@ -41,7 +41,7 @@ WITHOUT_EFFECT: dict[str, str] = {
     "peering": "datacenters are connected by WAN federation, not by cluster peering",
     "raft_logstore": "Raft's log has a store of its own",
     "use_streaming_backend": _BLOCKING,
-    "rpc": _BLOCKING,
+    "rpc": "servers always accept subscriptions",
     "reporting": "nothing is reported to HashiCorp",
     "cloud": "the agent does not connect to HashiCorp's cloud",
     "experiments": "none of them exists here",

@@ -102,7 +102,7 @@ class Schema:
         } | {name: partial(self.encode, name) for name in declarations}
 
     def encode(self, message: str, tree: Mapping[str, Any]) -> bytes:
-        """Returns the message, without undeclared keys. Raises `WireError` for a string that an enum lacks."""
+        """Returns the message, without undeclared keys. Raises `WireError` for an unknown enum value."""
         parts = []
         for number, name, type_, is_map in self.messages[message]:
             value = tree.get(name) if name else tree

@@ -57,7 +57,7 @@ class SubscribeRequest(NamedTuple):
 
 
 def decode_request(data: bytes) -> SubscribeRequest:
-    """Reads a request with a subject, or with the plain key of Consul 1.10. Raises `GrpcError`, `WireError`."""
+    """Reads a request with a subject, or the plain key of Consul 1.10. Raises `GrpcError`, `WireError`."""
     request = ProtoReader(data)
     topic, is_wildcard = request.integer(1), request.integer(9)
     if named := request.data(10):
@@ -88,7 +88,9 @@ def end_of_snapshot(index: int) -> bytes:
     return field(_INDEX, index) + field(_END_OF_SNAPSHOT, 1)
 
 
-def encode_event(subject: Subject, event: Event, previous_index: int, index: int) -> Steps[list[bytes]]:
+def encode_event(
+    subject: Subject, event: Event, previous_index: int, index: int
+) -> Steps[list[bytes]]:
     """Returns the messages of an event.
 
     If it is split, only the last one has the new index, which wakes the client's blocking queries.

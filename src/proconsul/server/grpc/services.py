@@ -36,7 +36,7 @@ from proconsul.wire.protobuf import ProtoReader, field
 SUBSCRIBE = "/subscribe.StateChangeSubscription/Subscribe"
 PEERING = "/hashicorp.consul.internal.peering.PeeringService/"
 TRANSFER_LEADER = "/hashicorp.consul.internal.operator.OperatorService/TransferLeader"
-TOKEN = "x-consul-token"  # noqa: S105 - the name of a header
+TOKEN = "x-consul-token"
 
 _PEERING_READS: dict[str, tuple[Callable[[Authorizer, str], bool], bytes]] = {
     "PeeringRead": (lambda authorizer, _: authorizer.peering_read(), b""),
@@ -69,10 +69,7 @@ class GrpcServices:
         }
 
     async def serve(
-        self,
-        stream: PushStream,
-        limits: SharedLimits,
-        stream_slot: StreamSlot
+        self, stream: PushStream, limits: SharedLimits, stream_slot: StreamSlot
     ) -> None:
         """Serves one connection until it ends. Raises `StreamError`."""
         await GrpcSession(stream, self._handle, limits, stream_slot).serve()
