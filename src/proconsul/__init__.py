@@ -8,7 +8,7 @@ __version__ = VERSION
 CONSUL_VERSION = "1.22.0"
 """The release of Consul whose API this is. Programs such as Nomad choose their behaviour by it."""
 
-WIRE_VERSION = "1.8.7"
+WIRE_VERSION = "1.16.4"
 """The release of Consul that agents announce in gossip. Its servers enable new kinds of log entries once all
 servers announce a version that can apply them, so this must not follow `CONSUL_VERSION`."""
 

@@ -14,6 +14,7 @@ from typing import Any
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.rate import Signal
 from proconsul.domain import connect as ca
+from proconsul.domain.levels import Level
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.spiffe import AgentId, SpiffeServiceId
@@ -58,6 +59,9 @@ class Datacenter:
         self.ca = CertificateAuthority(self)  # type: ignore[arg-type]
         self.signer = LeafSigner(self.ca)
         self.refusal: Exception | None = None
+
+    def level(self) -> Level:
+        return Level.CONSUL_1_8 if self.has_consul_servers() else Level.PROCONSUL
 
     def has_consul_servers(self) -> bool:
         return False

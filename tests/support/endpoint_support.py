@@ -15,6 +15,7 @@ from proconsul.domain import catalog as c
 from proconsul.domain.acl.authorizer import AllowAll, Authorizer, authorizer
 from proconsul.domain.acl.names import Scope
 from proconsul.domain.acl.parsing import parse_rules
+from proconsul.domain.levels import Level
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
 from proconsul.rpc import methods
 from proconsul.rpc.blocking import BlockingLimits
@@ -131,6 +132,9 @@ class ServerInMemory:
 
     def unix_ns(self) -> int:
         return 1_600_000_000_000_000_000
+
+    def level(self) -> Level:
+        return Level.CONSUL_1_8 if self.has_consul_servers() else Level.PROCONSUL
 
     def has_consul_servers(self) -> bool:
         return False

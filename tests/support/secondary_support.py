@@ -10,6 +10,7 @@ from typing import Any
 
 from proconsul.cluster.rate import RateLimiter
 from proconsul.domain.config_entries.kinds import ConfigEntry
+from proconsul.domain.levels import Level
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.replicator import ReplicationStatus, RoundProgress
@@ -46,6 +47,9 @@ class Secondary:
     @property
     def store(self) -> Any:
         return self.fsm.store
+
+    def level(self) -> Level:
+        return Level.CONSUL_1_8 if self.has_consul_servers() else Level.PROCONSUL
 
     def has_consul_servers(self) -> bool:
         return self.beside_consul

@@ -14,9 +14,9 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from itertools import islice
 
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
-from proconsul.cluster.versions import drops_later_fields
+from proconsul.cluster.versions import common_level
 from proconsul.domain.errors import DomainError
-from proconsul.domain.later_use import unstorable
+from proconsul.domain.later_use import is_portable, unstorable
 from proconsul.util.clock import Rng
 
 log = logging.getLogger("proconsul.router")
@@ -145,8 +145,9 @@ class Router:
 
     def check_write(self, datacenter: str, request: object) -> None:
         """Raises `DomainError` if a server there would drop a part of a write that it forwards or commits."""
-        problem = unstorable(request, datacenter)
-        if problem and any(map(drops_later_fields, self.servers(datacenter))):
+        if not is_portable(request) and (
+            problem := unstorable(request, datacenter, common_level(self.servers(datacenter)))
+        ):
             raise DomainError(problem)
 
     def remove_server(self, area: str, server: ServerMeta) -> None:

@@ -61,11 +61,6 @@ def may_vote(server: ServerMeta) -> bool:
     return not server.is_enterprise and support_of(server.build) is not Support.REFUSED
 
 
-def drops_later_fields(server: ServerMeta) -> bool:
-    """Returns True for the versions of Consul that lack today's fields."""
-    return level_of(server) < Level.CONSUL_1_16
-
-
 def explain_no_vote(server: ServerMeta) -> str:
     """Returns the log message about a server that may not vote."""
     edition = "Consul Enterprise" if server.is_enterprise else "Consul"

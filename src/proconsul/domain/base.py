@@ -61,7 +61,21 @@ class GoStruct(msgspec.Struct, frozen=True, gc=False, rename=wire_name):
     def is_same(self, other: Self) -> bool:
         """Returns True if all fields are equal, except for Raft's indexes and those with `Tag.NO_COMPARE`."""
         compared = _compared_values(type(self))
-        return compared(self) == compared(other)
+        return _equivalent(compared(self), compared(other))
+
+
+def _equivalent(left: Any, right: Any) -> bool:
+    """Compares as Go would after decoding: an unset field equals the zero value that Consul sends."""
+    if left == right:
+        return True
+    if left is msgspec.UNSET or right is msgspec.UNSET:
+        value = left or right
+        return not value or (isinstance(value, GoStruct) and value == type(value)())
+    if isinstance(left, GoStruct) and isinstance(right, GoStruct):
+        left, right = msgspec.structs.astuple(left), msgspec.structs.astuple(right)
+    if isinstance(left, list | tuple) and isinstance(right, list | tuple):
+        return len(left) == len(right) and all(map(_equivalent, left, right))
+    return False
 
 
 @cache

@@ -14,7 +14,7 @@ from typing_extensions import override
 
 from proconsul.domain.access_logs import AccessLogs
 from proconsul.domain.base import GoStruct, Int64, Uint64
-from proconsul.domain.fields import RAFT_INDEXES, Field, Tag, untagged, with_fields
+from proconsul.domain.fields import RAFT_INDEXES, Field, Kept, Tag, untagged, with_fields
 from proconsul.domain.json_view import DurationString
 from proconsul.domain.nearest import Neighbor
 from proconsul.domain.options import QueryMeta, WriteRequest
@@ -77,6 +77,7 @@ class Node(GoStruct, frozen=True, gc=False):
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
     locality: Annotated[Locality | UnsetType | None, _LATER] = UNSET
+    peer_name: Kept[str] = UNSET
 
     def best_address(self, *, wan: bool) -> str:
         """Returns the node's address. With `wan`, it is the one for other datacenters."""
@@ -134,6 +135,9 @@ class Upstream(GoStruct, frozen=True, gc=False):
     local_bind_socket_path: Annotated[str | UnsetType, _LATER] = UNSET
     local_bind_socket_mode: Annotated[str | UnsetType, _LATER] = UNSET
     """The permissions of the socket's file, as an octal number."""
+    destination_partition: Kept[str] = UNSET
+    destination_peer: Kept[str] = UNSET
+    centrally_configured: Kept[bool] = UNSET
 
 
 class ExposePath(GoStruct, frozen=True, gc=False):
@@ -163,6 +167,24 @@ class TransparentProxyConfig(GoStruct, frozen=True, gc=False):
     dialed_directly: bool = False
 
 
+class EnvoyExtension(GoStruct, frozen=True, gc=False):
+    """A filter that Consul's agents add to their proxies."""
+
+    name: str = ""
+    required: bool = False
+    arguments: dict[str, Any] | None = None
+    consul_version: str = ""
+    envoy_version: str = ""
+
+
+class PeerMeta(GoStruct, frozen=True, gc=False):
+    """How Consul's proxies reach a service that was imported from a peer."""
+
+    sni: list[str] | None = field(default=None, name="SNI")
+    spiffe_id: list[str] | None = None
+    protocol: str = ""
+
+
 class ConnectProxyConfig(GoStruct, frozen=True, gc=False):
     """The settings with which a proxy or gateway was registered. The catalog does not interpret `config`."""
 
@@ -180,6 +202,8 @@ class ConnectProxyConfig(GoStruct, frozen=True, gc=False):
     access_logs: Annotated[AccessLogs | UnsetType | None, _LATER] = UNSET
     mode: Annotated[str | UnsetType, _LATER] = UNSET
     transparent_proxy: Annotated[TransparentProxyConfig | UnsetType | None, _LATER] = UNSET
+    mutual_tls_mode: Kept[str] = UNSET
+    envoy_extensions: Kept[list[EnvoyExtension]] = UNSET
 
 
 class ServiceConnect(GoStruct, frozen=True, gc=False):
@@ -189,6 +213,7 @@ class ServiceConnect(GoStruct, frozen=True, gc=False):
 
     native: bool = False
     sidecar_service: Annotated[dict[str, Any] | None, Tag.NO_FILTER] = None
+    peer_meta: Kept[PeerMeta] = UNSET
 
 
 def _same_free_form(mine: ConnectProxyConfig, theirs: ConnectProxyConfig) -> bool:
@@ -229,9 +254,7 @@ class NodeService(GoStruct, frozen=True, gc=False):
     )
     meta: Annotated[dict[str, str] | None, Tag.SIDECAR_INHERITS] = None
     port: Int64 = 0
-    ports: Annotated[
-        list[ServicePort] | UnsetType | None, Tag.OMIT_EMPTY | Tag.AFTER_CONSUL_1_8
-    ] = UNSET
+    ports: Annotated[list[ServicePort] | UnsetType | None, _LATER | Tag.AFTER_CONSUL_1_16] = UNSET
     weights: Weights | None = None
     enable_tag_override: bool = False
     socket_path: Annotated[str | UnsetType, _LATER] = UNSET
@@ -243,6 +266,7 @@ class NodeService(GoStruct, frozen=True, gc=False):
     ] = False
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
+    peer_name: Kept[str] = UNSET
 
     @override
     def is_same(self, other: NodeService) -> bool:
@@ -286,7 +310,8 @@ def connect_target(service: NodeService) -> str:
 _COPIED_FIELDS = [
     field
     for field in untagged(NodeService, Tag.NO_JSON)
-    if field.name
+    if Tag.KEPT not in field.tags
+    and field.name
     not in {"kind", "id", "service", "tags", "address", "tagged_addresses", "weights", "meta"}
 ]
 """The fields of a service whose form and order are the same in `ServiceNode`."""
@@ -414,6 +439,10 @@ class HealthCheck(GoStruct, frozen=True, gc=False):
     definition: Annotated[HealthCheckDefinition, Tag.NO_FILTER] = HealthCheckDefinition()
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
+    peer_name: Kept[str] = UNSET
+    interval: Annotated[str | UnsetType, Tag.KEPT | Tag.NO_COMPARE] = UNSET
+    timeout: Annotated[str | UnsetType, Tag.KEPT | Tag.NO_COMPARE] = UNSET
+    exposed_port: Annotated[Int64 | UnsetType, Tag.KEPT | Tag.NO_COMPARE] = UNSET
 
 
 class CheckServiceNode(GoStruct, frozen=True, gc=False):
@@ -475,6 +504,7 @@ class RegisterRequest(WriteRequest, frozen=True, gc=False):
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
     locality: Annotated[Locality | UnsetType | None, _LATER] = UNSET
+    peer_name: Kept[str] = UNSET
 
     def changes_node(self, node: Node | None) -> bool:
         """Returns True if the request would change the row of the node itself."""
@@ -493,6 +523,7 @@ class RegisterRequest(WriteRequest, frozen=True, gc=False):
             tagged_addresses=self.tagged_addresses,
             meta=self.node_meta,
             locality=self.locality or UNSET,
+            peer_name=self.peer_name or UNSET,
             create_index=self.create_index,
             modify_index=self.modify_index,
         )
@@ -505,6 +536,7 @@ class DeregisterRequest(WriteRequest, frozen=True, gc=False):
     node: str = ""
     service_id: str = ""
     check_id: str = ""
+    peer_name: Kept[str] = UNSET
 
 
 class IndexedNodes(QueryMeta, frozen=True, gc=False):

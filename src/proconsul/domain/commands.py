@@ -34,6 +34,7 @@ from proconsul.domain.txn import TxnOp, TxnRequest
 from proconsul.domain.validate import free_form_problem
 from proconsul.domain.virtual_ips import ServiceVirtualIP
 from proconsul.util.errors import WireError
+from proconsul.util.unsupported import PEERING
 
 _FLOAT32_MAX = 3.4e38
 
@@ -95,8 +96,11 @@ def _check_for_consul(request: object) -> None:
     match request:
         case RegisterRequest(node=node, service=service, check=check, checks=checks):
             _refuse_nul(node, *(row.check_id for row in (check, *(checks or ())) if row))
+            _refuse_peer(request, service, check, *(checks or ()))
             if service is not None:
                 _refuse_nul(service.id, service.service)
+        case DeregisterRequest():
+            _refuse_peer(request)
         case TxnRequest(ops=ops):
             for op in ops or ():
                 _check_operation(op)
@@ -125,12 +129,21 @@ def _check_for_consul(request: object) -> None:
 def _check_operation(op: TxnOp) -> None:
     if not is_nil(op.intention):
         check_command(MessageType.INTENTION, bytes(op.intention))
+    _refuse_peer(
+        op.node and op.node.node, op.service and op.service.service, op.check and op.check.check
+    )
     if op.node is not None:
         _refuse_nul(op.node.node.node)
     if op.service is not None:
         _refuse_nul(op.service.service.id, op.service.service.service)
     if op.check is not None:
         _refuse_nul(op.check.check.check_id)
+
+
+def _refuse_peer(*rows: Any) -> None:
+    """Permissions were checked against the local catalog, so they do not cover a peer's."""
+    if any(row and row.peer_name for row in rows):
+        raise WireError(PEERING)
 
 
 def _refuse_nul(*names: str) -> None:

@@ -54,10 +54,18 @@ class Tag(Flag):
     AFTER_CONSUL_1_8 = auto()
     """Consul 1.8 lacks the field. Files in the data directory omit its default value, and a leader refuses
     other values while such a server is in Raft (`domain.later_use`)."""
+    AFTER_CONSUL_1_16 = auto()
+    """Consul 1.16 lacks the field too, so a leader refuses it beside any server of Consul."""
+    REMOVED_BY_CONSUL_1_16 = auto()
+    """Consul 1.8 has the field, but later versions drop it."""
+    KEPT = auto()
+    """We store and return the values that Consul's agents write. Our API and files cannot set the field."""
 
 
 Later: TypeAlias = Annotated[T | msgspec.UnsetType | None, Tag.OMIT_EMPTY | Tag.AFTER_CONSUL_1_8]
 """An optional field that Consul 1.8 lacks. With the default `UNSET`, msgpack omits it too."""
+Kept: TypeAlias = Annotated[T | msgspec.UnsetType | None, Tag.KEPT | Tag.AFTER_CONSUL_1_8]
+"""A later field of a feature that we lack. Its default is `UNSET`."""
 
 
 class ToJson(NamedTuple):
@@ -109,6 +117,8 @@ def _read_field(field: msgspec.structs.FieldInfo, common: Tag) -> Field:
     tags = reduce(or_, (extra for extra in extras if isinstance(extra, Tag)), common)
     if Tag.KEEP_EMPTY in tags:
         tags &= ~Tag.OMIT_EMPTY
+    if Tag.KEPT in tags:
+        tags |= Tag.OMIT_EMPTY | Tag.NO_CONFIG | Tag.NO_FILTER
     if field.name in RAFT_INDEXES:
         tags = tags & ~Tag.OMIT_EMPTY | Tag.NO_COMPARE | Tag.NO_FILTER | Tag.NO_CONFIG
     if constraints := [extra for extra in extras if isinstance(extra, msgspec.Meta)]:

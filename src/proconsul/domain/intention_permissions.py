@@ -6,6 +6,7 @@ They follow `agent/structs/config_entry_intentions.go` of Consul 1.9 and later.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Annotated
 
 from msgspec import UnsetType, field
 
@@ -26,11 +27,11 @@ class IntentionHTTPHeaderPermission(GoStruct, frozen=True, gc=False):
     exact: str = ""
     prefix: str = ""
     suffix: str = ""
-    contains: str = ""
+    contains: Annotated[str, Tag.AFTER_CONSUL_1_16] = ""
     regex: str = ""
     invert: bool = False
     """An inverted condition also matches a request that lacks the header."""
-    ignore_case: bool = False
+    ignore_case: Annotated[bool, Tag.AFTER_CONSUL_1_16] = False
 
 
 class IntentionHTTPPermission(GoStruct, frozen=True, gc=False):
@@ -95,7 +96,9 @@ class IntentionPermission(GoStruct, frozen=True, gc=False):
 
     action: str = ""
     http: IntentionHTTPPermission | None = None
-    jwt: IntentionJWTRequirement | None = field(default=None, name="JWT")
+    jwt: Annotated[IntentionJWTRequirement | None, Tag.AFTER_CONSUL_1_8] = field(
+        default=None, name="JWT"
+    )
     """A request that matches `http` is denied without such a token, whatever later permissions say."""
 
 

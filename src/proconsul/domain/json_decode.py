@@ -32,7 +32,7 @@ from proconsul.domain.definitions import (
     ServiceBody,
     ServiceDefinition,
 )
-from proconsul.domain.fields import Tag, declared_fields, tagged
+from proconsul.domain.fields import Tag, tagged, untagged
 from proconsul.domain.golang.parse import (
     GoDecodeError,
     is_unset,
@@ -133,7 +133,7 @@ def decode_json(body: bytes, type_: type[T]) -> T:
 def _fields(type_: type) -> dict[str, _Field]:
     """Returns the fields by their JSON names in lower case."""
     table: dict[str, _Field] = {}
-    for field in declared_fields(type_):
+    for field in untagged(type_, Tag.KEPT):
         entry = (field.name, field.type, field.encode_name, _plain_type(field.type))
         table[field.encode_name.lower()] = entry
         if Tag.SNAKE_CASE in field.tags:

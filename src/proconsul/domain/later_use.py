@@ -1,4 +1,4 @@
-"""Finds the values in a request that a server of Consul 1.8 would drop, because it lacks the fields."""
+"""Finds the values in a request that a server of Consul would drop, because it lacks the fields."""
 
 from __future__ import annotations
 
@@ -11,37 +11,61 @@ from msgspec import Struct
 from proconsul.domain.catalog import DIRECT, STRICT
 from proconsul.domain.federation import FederationStateRequest
 from proconsul.domain.fields import Field, Tag, declared_fields
-from proconsul.util.unsupported import asks_nothing
+from proconsul.domain.levels import Level
+from proconsul.util.unsupported import asks_nothing, explain_field
+
+_LACKING = {
+    Level.CONSUL_1_8: Tag.AFTER_CONSUL_1_8 | Tag.AFTER_CONSUL_1_16,
+    Level.CONSUL_1_9: Tag.AFTER_CONSUL_1_8 | Tag.AFTER_CONSUL_1_16 | Tag.REMOVED_BY_CONSUL_1_16,
+    Level.CONSUL_1_16: Tag.AFTER_CONSUL_1_16 | Tag.REMOVED_BY_CONSUL_1_16,
+}
+"""The versions between the tested ones are trusted only with the fields that both have."""
 
 
-def unstorable(request: Any, datacenter: str) -> str | None:
-    """Returns the error for a write if `datacenter` has a server of Consul 1.8, or None if that is harmless.
+def is_portable(request: Any) -> bool:
+    """Returns True if every version has all fields that a write uses."""
+    return not any(later_fields_in(request, Level.CONSUL_1_9))
+
+
+def unstorable(request: Any, datacenter: str, level: Level = Level.CONSUL_1_8) -> str | None:
+    """Returns the error for a write if `datacenter` has a server of `level`, or None if that is harmless.
 
     Federation states are copies of registrations, of which other datacenters need only addresses and health.
     """
     if isinstance(request, FederationStateRequest) or not (
-        path := next(later_fields_in(request), "")
+        path := next(later_fields_in(request, level), "")
     ):
         return None
     return (
-        f"{datacenter} has a server of Consul 1.8, which cannot store {path}: "
+        f"{datacenter} has a server of {level.label}, which cannot store {path}: "
         "remove the setting, or replace that server with proconsul"
     )
 
 
-def later_fields_in(value: Any) -> Iterator[str]:
-    """Yields the dotted paths of the fields with `Tag.AFTER_CONSUL_1_8` that ask for something."""
+def later_fields_in(value: Any, level: Level = Level.CONSUL_1_8) -> Iterator[str]:
+    """Yields the dotted paths of the fields that ask for something and that a server of `level` lacks."""
+    return _used_fields(value, _LACKING[level]) if level in _LACKING else iter(())
+
+
+def unsupported_fields_in(value: Any) -> Iterator[str]:
+    """Yields the dotted paths of the stored fields that ask for a feature that we lack."""
+    paths = _used_fields(value, Tag.KEPT)
+    return (path for path in paths if explain_field(path.rpartition(".")[2]))
+
+
+def _used_fields(value: Any, tags: Tag) -> Iterator[str]:
     if isinstance(value, Struct):
-        for field in _fields_to_search(type(value)):
+        for field, is_tagged in _fields_to_search(type(value), tags):
             item = getattr(value, field.name)
-            if Tag.AFTER_CONSUL_1_8 in field.tags:
-                if _is_used(field, item):
-                    yield field.encode_name
-            elif item and item is not field.default:
-                yield from (f"{field.encode_name}.{path}" for path in later_fields_in(item))
+            if item is field.default:
+                continue
+            if not is_tagged:
+                yield from (f"{field.encode_name}.{path}" for path in _used_fields(item, tags))
+            elif _is_used(field, item):
+                yield field.encode_name
     elif isinstance(value, list | tuple | dict):
         for item in value.values() if isinstance(value, dict) else value:
-            yield from later_fields_in(item)
+            yield from _used_fields(item, tags)
 
 
 def _is_used(field: Field, value: Any) -> bool:
@@ -56,9 +80,9 @@ def _is_used(field: Field, value: Any) -> bool:
 
 
 @cache
-def _fields_to_search(struct: type) -> list[Field]:
+def _fields_to_search(struct: type, tags: Tag) -> list[tuple[Field, bool]]:
     fields = declared_fields(struct)
-    return [f for f in fields if Tag.AFTER_CONSUL_1_8 in f.tags or _holds_structs(f.type)]
+    return [(f, bool(tags & f.tags)) for f in fields if tags & f.tags or _holds_structs(f.type)]
 
 
 def _holds_structs(type_: Any) -> bool:

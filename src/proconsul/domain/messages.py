@@ -9,6 +9,7 @@ from proconsul.domain.base import encode
 
 IGNORE_UNKNOWN_TYPE_FLAG = 128
 """Set on types that servers may skip if they do not know them."""
+_FIRST_OF_ENTERPRISE = 64
 
 
 class MessageType(IntEnum):
@@ -64,9 +65,16 @@ class MessageType(IntEnum):
     SERVICE_INTENTIONS = 120
     """`CONFIG_ENTRY` for this kind, in the log only. Consul does not know the number, and skips it."""
     RECORD = 121
-    """A compare-and-set of `SYSTEM_METADATA`, in the log only. Consul skips it too."""
+    """A compare-and-set of `SYSTEM_METADATA`, which only older logs contain."""
 
 
 def encode_command(type_: MessageType, request: Any) -> bytes:
     """Returns a Raft log entry: the type's byte and the request."""
     return bytes((type_,)) + encode(request)
+
+
+def explain_type(number: int) -> str:
+    """Returns the cause or the remedy for a type that `MessageType` lacks."""
+    if number >= _FIRST_OF_ENTERPRISE:
+        return "it is from Consul Enterprise, whose state proconsul cannot take over"
+    return "upgrade this server"

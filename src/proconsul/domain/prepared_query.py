@@ -11,7 +11,7 @@ from proconsul.domain.acl.types import REDACTED
 from proconsul.domain.base import GoStruct, Int64, Uint64
 from proconsul.domain.bounds import size_of
 from proconsul.domain.catalog import CheckServiceNode
-from proconsul.domain.fields import Tag
+from proconsul.domain.fields import Kept, Tag
 from proconsul.domain.options import QueryMeta, QueryOptions, QuerySource, WriteRequest
 from proconsul.domain.validate import check_node_meta
 from proconsul.util.goduration import parse_duration_ns
@@ -33,6 +33,7 @@ class QueryFailoverTarget(GoStruct, frozen=True, gc=False):
     """A datacenter for a failover, as clients since Consul 1.14 may name it."""
 
     datacenter: str = ""
+    peer: Kept[str] = UNSET
 
 
 class QueryDatacenterOptions(GoStruct, frozen=True, gc=False):
@@ -74,6 +75,7 @@ class ServiceQuery(GoStruct, frozen=True, gc=False):
     node_meta: dict[str, str] | None = None
     service_meta: dict[str, str] | None = None
     connect: bool = False
+    peer: Kept[str] = UNSET
 
 
 class QueryTemplateOptions(GoStruct, frozen=True, gc=False):

@@ -17,6 +17,8 @@ from proconsul.domain.errors import DomainError
 T = TypeVar("T")
 
 KEY_PREFIX = "proconsul/"
+SERVER_TOKEN = "server-management-token"
+"""The key of the secret with which Consul's servers call each other. It allows everything."""
 UPSERT, DELETE = "upsert", "delete"
 
 

@@ -36,6 +36,7 @@ import msgspec
 from proconsul.domain.base import GoStruct, encode, non_optional, prepared, wire_fields
 from proconsul.domain.decoding import decode_large
 from proconsul.domain.fields import declared_fields
+from proconsul.util.unsupported import asks_nothing
 from proconsul.wire.msgpack import pack, unpack_large, unpack_text
 
 T = TypeVar("T")
@@ -81,7 +82,8 @@ def used_paths(unknown: Any, path: str = "") -> Iterator[str]:
     if isinstance(unknown, dict):
         for key, value in unknown.items():
             name = key.decode(errors="replace") if isinstance(key, bytes) else str(key)
-            yield from used_paths(value, f"{path}.{name}" if path else name)
+            if not asks_nothing(name, "default" if value == b"default" else value):
+                yield from used_paths(value, f"{path}.{name}" if path else name)
     elif isinstance(unknown, list):
         for item in unknown:
             yield from used_paths(item, path)

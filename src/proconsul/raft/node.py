@@ -298,9 +298,9 @@ class RaftNode:
         if error := await self._wait(future, deadline, "leadership transfer"):
             raise RaftError(error)
 
-    async def snapshot(self) -> Snapshot | None:
+    async def snapshot(self, *, keep_trailing: bool = True) -> Snapshot | None:
         """Writes a snapshot now and truncates the log. Returns None if there is nothing new."""
-        return await self._raft_loop.run(self._snapshotter.take())
+        return await self._raft_loop.run(self._snapshotter.take(keep_trailing=keep_trailing))
 
     async def open_snapshot(self) -> tuple[Snapshot, BinaryIO]:
         """Returns a snapshot that is not older than this call. Takes a new one if necessary.

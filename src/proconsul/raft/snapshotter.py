@@ -68,10 +68,14 @@ class Snapshotter:
                     # Perhaps a row cannot be encoded. A later state may no longer have it.
                     log.exception("failed to take snapshot")
 
-    async def take(self) -> Snapshot | None:
+    async def take(self, *, keep_trailing: bool = True) -> Snapshot | None:
         """Writes a snapshot and truncates the log. Returns None if there is nothing new."""
         async with self._busy:
-            return await self._take()
+            snapshot = await self._take()
+            if not keep_trailing:
+                self._engine.running().drop_trailing()
+                self._engine.pump()
+            return snapshot
 
     async def _take(self) -> Snapshot | None:
         engine = self._engine

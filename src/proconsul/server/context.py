@@ -13,13 +13,11 @@ from collections.abc import Callable, Iterable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from msgspec.structs import replace
-
 from proconsul.cluster.rate import Signal
 from proconsul.cluster.versions import level_of
 from proconsul.domain.commands import check_command
 from proconsul.domain.errors import DomainError
-from proconsul.domain.later_use import unstorable
+from proconsul.domain.later_use import is_portable, unstorable
 from proconsul.domain.levels import Level
 from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, encode_command
 from proconsul.domain.system_metadata import (
@@ -40,6 +38,7 @@ from proconsul.server.primary.source import Primary
 from proconsul.server.primary.tracker import RoleTracker
 from proconsul.server.writers import Writers
 from proconsul.state.errors import StateError
+from proconsul.state.portability import oldest_reader
 from proconsul.util.errors import WireError
 
 if TYPE_CHECKING:
@@ -109,6 +108,8 @@ class ServerContext:
         self._clock = asyncio.get_running_loop().time
         self._in_flight = WritesInFlight(self.barrier)
         self.writers = Writers(self._in_flight)
+        self.joining_level = Level.PROCONSUL
+        """The level of a server that is just being added to Raft."""
 
     @property
     def is_leader(self) -> bool:
@@ -126,13 +127,8 @@ class ServerContext:
         """
         peers = self._raft.configuration()[0].servers
         known = {server.id: level_of(server) for server in self._servers_for(peers)}
-        levels = (known.get(peer.id) or self._level_of_state() for peer in peers)
-        return min(levels, default=Level.PROCONSUL)
-
-    def _level_of_state(self) -> Level:
-        if self.store.config_entries.has_later_kinds() or self.store.metadata.has_records():
-            return Level.PROCONSUL
-        return Level.CONSUL_1_9 if self.store.metadata.has_rows() else Level.CONSUL_1_8
+        levels = [known.get(peer.id) or oldest_reader(self.store.tables) for peer in peers]
+        return min([self.joining_level, *levels])
 
     def has_consul_servers(self) -> bool:
         """Returns True if Raft has, or may have, a server of real Consul of any version."""
@@ -186,24 +182,25 @@ class ServerContext:
     ) -> T | None:
         """Replaces a record atomically by `change(record)`, and returns the result. None deletes it.
 
-        Only the leader can do this. `change` runs again if the record was written meanwhile. Raises
-        Raft's errors, those of `change`, and `DomainError` while a server of Consul is in Raft.
+        Only the leader can do this. Raises Raft's errors, those of `change`, and `DomainError` for the first
+        record beside a server of Consul, which would keep it but not act on it.
         """
-        if not self._readiness.is_whole:
-            await self.barrier()  # a former leader's writes may not be applied here yet
-        while True:
-            row = self.store.metadata.row(record.key(record_id))
-            result = change(record.decode(row.value) if row.value else None)
-            if (value := record.encode(result)) == row.value:
-                return result
-            if self.has_consul_servers():
-                raise DomainError(
-                    f"{self.datacenter} has a server of Consul, which cannot store the record "
-                    f"{record.name}: replace it with proconsul, or remove it from Raft. "
-                    "A server that gossip does not know counts as Consul"
-                )
-            if await self.apply(MessageType.RECORD, replace(row, value=value), may_ignore=True):
-                return result
+        key = record.key(record_id)
+        await self.settled(
+            MessageType.SYSTEM_METADATA, SystemMetadataRequest(entry=SystemMetadataEntry(key))
+        )
+        stored = self.store.metadata.row(key).value
+        result = change(record.decode(stored) if stored else None)
+        if (value := record.encode(result)) == stored:
+            return result
+        if self.has_consul_servers() and not self.store.metadata.has_records():
+            raise DomainError(
+                f"{self.datacenter} has a server of Consul, which cannot store the record "
+                f"{record.name}: replace it with proconsul, or remove it from Raft. "
+                "A server that gossip does not know counts as Consul"
+            )
+        await self.set_metadata(key, value)
+        return result
 
     async def barrier(self) -> None:
         """Returns once all earlier entries of the log are applied. Raises Raft's errors."""
@@ -214,7 +211,9 @@ class ServerContext:
 
         With `may_ignore`, servers that do not know this type of command skip it.
         """
-        if (problem := unstorable(request, self.datacenter)) and self.level() < Level.CONSUL_1_16:
+        if not is_portable(request) and (
+            problem := unstorable(request, self.datacenter, self.level())
+        ):
             raise StateError(problem)
         data = encode_command(type_, request)
         if may_ignore:

@@ -19,6 +19,7 @@ from proconsul.runtime.channel import Channel, Overflow
 from proconsul.runtime.scheduler import checkpoint
 from proconsul.server.catalog import reconcile
 from proconsul.server.context import ServerContext
+from proconsul.server.operator.admission import admit
 from proconsul.server.operator.raft_members import RaftMembers
 from proconsul.telemetry.timing import timed
 from proconsul.util.errors import ProconsulError
@@ -32,7 +33,7 @@ class MemberReconciler:
     """Works during one term of leadership."""
 
     def __init__(self, context: ServerContext, lan: GossipPool, raft: RaftNode) -> None:
-        self._context, self._lan = context, lan
+        self._context, self._lan, self._raft = context, lan, raft
         self._raft_members = RaftMembers(context.config, raft, lan)
         self._changed: Channel[tuple[Member, bool]] = Channel(QUEUE_MEMBERS, Overflow.DROP_OLDEST)
         self._spellings = reconcile.Spellings()
@@ -161,8 +162,8 @@ class MemberReconciler:
             return
         context = self._context
         meta = server_of(member)
-        if meta is not None and await self._raft_members.admit(meta, context.store):
-            await self._raft_members.joined(meta)
+        if meta is not None:
+            await admit(context, self._raft, meta, self._raft_members.joined)
         if (request := reconcile.succeeded(member, context.store, context.datacenter)) is not None:
             log.info(
                 "member has a new node ID and takes over its name: member=%s old_id=%s id=%s",

@@ -40,6 +40,7 @@ from proconsul.server.fsm import RaftFsm
 from proconsul.server.leader import LeaderRoutines, ServerLeadership
 from proconsul.server.network import ServerNetwork
 from proconsul.server.operator import peers_file
+from proconsul.server.operator.admission import QuorumGuard
 from proconsul.server.operator.snapshots import Snapshots
 from proconsul.server.operator.status import RaftViews
 from proconsul.server.port import ServerPort
@@ -73,10 +74,11 @@ class Server:
     ) -> None:
         """`on_member_event(is_wan, event)` gets every gossip event after the server has handled it.
 
-        `on_failure` is called if the disk or the state machine fails. The server has to stop then.
+        `on_failure` is called if the disk or the state machine fails, or if this server must not be in the
+        quorum. It has to stop then.
         """
         self.config, self.metrics = config, metrics
-        self._on_member_event = on_member_event
+        self._on_member_event, self._on_failure = on_member_event, on_failure
         identity = config.identity
         self._scope = TaskScope("server")
         self._protocols = LoopThread("protocols")
@@ -121,7 +123,8 @@ class Server:
         self.routes = ServerRoutes(
             self.context, self.raft, self.readiness, network, self.acl, self._scope
         )
-        self.views = RaftViews(self.raft, network.gossip.servers_for)
+        self._guard = QuorumGuard(self.context, self.raft, network.gossip.servers_for)
+        self.views = RaftViews(self.raft, network.gossip.servers_for, self._guard.declines_vote)
         self.federation_port = FederationPort(self.context, network, self.routes, self.tls)
         self.leadership = ServerLeadership(self._scope, self.readiness, self._leader_routines)
         self.role_exchange = RoleExchange(self.context, network, self.routes)
@@ -223,6 +226,7 @@ class Server:
         await self.network.start(self._scope, self.port.limiter)
         _ = self._scope.supervise("roles", self.context.roles.follow_log)
         _ = self._scope.supervise("subscribers", self.publisher.watch_tokens)
+        _ = self._scope.spawn("quorum", self._leave_if_refused())
         _ = self._scope.supervise("metrics", self._measure)
         _ = self._scope.supervise(
             "removal", partial(keep_out, self.context, self.network, self.port)
@@ -231,6 +235,12 @@ class Server:
             for name, loop in subsystem.loops.items():
                 _ = self._scope.supervise(name, loop)
         self.leadership.begin()
+
+    async def _leave_if_refused(self) -> None:
+        reason = await self._guard.until_refused()
+        await self.leave()
+        if self._on_failure is not None:
+            self._on_failure(ProconsulError(reason))
 
     async def _measure(self) -> None:
         while True:

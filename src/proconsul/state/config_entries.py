@@ -11,15 +11,13 @@ from typing import TypeVar, cast
 
 from msgspec.structs import replace
 
-from proconsul.domain.base import decode
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.messages import open_request, snapshot_record
-from proconsul.domain.decoding import decode_large
 from proconsul.domain.intention_mutation import written_over
 from proconsul.domain.messages import MessageType
 from proconsul.domain.unknown_fields import Unknown, decode_whole, encode_whole
 from proconsul.domain.virtual_ips import ENABLED_FOR_GATEWAYS
-from proconsul.state import config_graph, gateways, intention_graph, virtual_ips
+from proconsul.state import config_graph, gateways, intention_graph, kept, virtual_ips
 from proconsul.state.catalog.services import retag_gateway
 from proconsul.state.errors import StateError
 from proconsul.state.keys import require_key
@@ -28,7 +26,6 @@ from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
-from proconsul.wire import msgpack
 
 T = TypeVar("T")
 E = TypeVar("E", bound=c.ConfigEntry)
@@ -40,8 +37,7 @@ def apply(tx: Transaction, body: bytes) -> bool | None:
     """Writes or deletes an entry. Returns True if it was written, and None for a deletion."""
     op, kind, struct = open_request(body)
     if kind not in c.ENTRY_TYPES:
-        name = decode(struct, c.AnyConfigEntry).name
-        raise StateError(f"unhandled kind {go_quote(kind)} during validation of {go_quote(name)}")
+        return kept.apply_entry(tx, op, kind, struct)
     entry, unknown = decode_whole(struct, c.ENTRY_TYPES[kind])
     existing = tx.t.config_entries.get(entry_key(kind, entry.name))
     match c.UPSERT_CAS if op == "upsert-with-status-cas" else op:  # our kinds have no status
@@ -138,8 +134,7 @@ def restore(tx: Transaction, body: memoryview) -> None:
     """
     _, kind, struct = open_request(body)
     if kind not in c.ENTRY_TYPES:
-        key = entry_key(kind, decode_large(struct, c.AnyConfigEntry).name)
-        tx.put(tx.t.unknown, (_RECORD, key), msgpack.unpack_large(struct))
+        kept.restore(tx, _RECORD, body)
         return
     entry, unknown = decode_whole(struct, c.ENTRY_TYPES[kind])
     gateways.entry_written(tx, None, entry, entry.modify_index)
@@ -148,15 +143,11 @@ def restore(tx: Transaction, body: memoryview) -> None:
 
 def dump(tables: Tables) -> Iterator[tuple[MessageType, bytes]]:
     """Returns the records of all entries as they are now. Each is encoded when it is needed."""
-    entries = dict(tables.config_entries)
-    unknown = {key: fields for (record, key), fields in tables.unknown.items() if record == _RECORD}
-
-    def struct(key: tuple[str, str]) -> bytes:
-        entry, fields = entries.get(key), unknown.get(key)
-        return msgpack.pack(fields) if entry is None else encode_whole(entry, fields)
-
-    keys = sorted(entries.keys() | unknown.keys())
-    return ((_RECORD, snapshot_record(key[0], struct(key))) for key in keys)
+    rows = [
+        (entry, tables.unknown.get((_RECORD, key)))
+        for key, entry in sorted(tables.config_entries.items())
+    ]
+    return ((_RECORD, snapshot_record(row[0].KIND, encode_whole(*row))) for row in rows)
 
 
 class ConfigEntryQueries:

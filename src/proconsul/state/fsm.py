@@ -20,7 +20,7 @@ from proconsul.domain.commands import COMMAND_TYPES
 from proconsul.domain.connect import CA_LEAF_INCREMENT_INDEX, CALeafRequest
 from proconsul.domain.federation import FederationState, FederationStateRequest
 from proconsul.domain.kv import KVSRequest, TombstoneRequest
-from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType
+from proconsul.domain.messages import IGNORE_UNKNOWN_TYPE_FLAG, MessageType, explain_type
 from proconsul.domain.session import SessionRequest
 from proconsul.domain.system_metadata import SystemMetadataRequest
 from proconsul.domain.txn import TxnRequest
@@ -31,7 +31,9 @@ from proconsul.state import (
     coordinates,
     federation,
     intentions,
+    kept,
     kv,
+    peerings,
     prepared_queries,
     restore,
     sessions,
@@ -47,6 +49,9 @@ from proconsul.state.store import Store, set_autopilot
 from proconsul.state.transaction import Transaction
 from proconsul.util.errors import WireError
 from proconsul.wire.msgpack_depth import cut_deep_values
+
+_CHECKPOINT = (0xAFD1F9D60392A503).to_bytes(8, "little")
+"""Extensions that begin like this hold a checksum for Consul's log verifier, and not a chunk's header."""
 
 
 class _TxnFailedError(Exception):
@@ -72,12 +77,7 @@ class Fsm:
         `extensions` and `term` are the log entry's, for commands that a peer sent in chunks; all
         chunks but the last return None. Raises `FsmError` if the entry cannot be applied.
         """
-        if (
-            len(data) == 1
-            and data[0] & ~IGNORE_UNKNOWN_TYPE_FLAG == MessageType.VERIFIER_CHECKPOINT
-        ):
-            return None  # Its extensions are a checksum of the log, and not the header of a chunk.
-        if extensions:
+        if extensions and not extensions.startswith(_CHECKPOINT):
             whole = self._chunker.add(data, extensions, term)
             if whole is None:
                 return None
@@ -88,10 +88,10 @@ class Fsm:
         if (command := _COMMANDS.get(number)) is None:
             if data[0] & IGNORE_UNKNOWN_TYPE_FLAG:
                 return None
-            raise FsmError(f"log entry {index} has unknown type {number}: upgrade this server")
+            raise FsmError(f"log entry {index} has unknown type {number}: {explain_type(number)}")
         try:
             # The bytes are copied, since a row would keep a memoryview, which needs 300 bytes more.
-            body = data[1:] if number == MessageType.KVS else cut_deep_values(data[1:])
+            body = data[1:] if number in _VERBATIM else cut_deep_values(data[1:])
             request = decode(body, _REQUESTS[number]) if number in _REQUESTS else body
             return self._written.write(index, lambda tx: command(tx, request))
         except StateError as error:
@@ -136,6 +136,7 @@ class Fsm:
 
 
 def _deregister(tx: Transaction, request: DeregisterRequest) -> None:
+    tx = tx.for_peer(request.peer_name)
     if request.service_id:
         services.delete_services(tx, request.node, [request.service_id])
     elif request.check_id:
@@ -249,4 +250,9 @@ _COMMANDS: dict[int, Callable[[Transaction, Any], Any]] = {
     MessageType.RECORD: system_metadata.compare_and_set,
     MessageType.UPDATE_VIRTUAL_IP: virtual_ips.assign_manual,
     **acl.COMMANDS,
+    **peerings.COMMANDS,
+    MessageType.RESOURCE_OPERATION: kept.apply_resource,
+    MessageType.CENSUS: lambda _tx, _body: None,  # usage figures for HashiCorp's licensing
 }
+_VERBATIM = frozenset({MessageType.KVS, MessageType.RESOURCE_OPERATION, *peerings.COMMANDS})
+"""These commands are protobuf, or have no nested values."""

@@ -7,7 +7,7 @@ no more than a second or two, so keys have a faster path than other rows.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain, islice
+from itertools import islice
 from typing import Any
 
 import msgpack
@@ -16,13 +16,12 @@ import msgspec
 from proconsul.domain.acl.legacy import ACL, ACLBootstrap, token_of
 from proconsul.domain.base import encode, prepared
 from proconsul.domain.catalog import RegisterRequest
-from proconsul.domain.config_entries.messages import open_request
 from proconsul.domain.connect import CAConfiguration, CAConsulProviderState, CARoot
 from proconsul.domain.coordinate import NodeCoordinate
 from proconsul.domain.decoding import BATCH_BYTES, decode_large
 from proconsul.domain.federation import FederationStateRequest
 from proconsul.domain.kv import DirEntry
-from proconsul.domain.messages import MessageType
+from proconsul.domain.messages import MessageType, explain_type
 from proconsul.domain.operator import AutopilotConfig
 from proconsul.domain.session import Session
 from proconsul.domain.virtual_ips import FreeVirtualIP, ServiceVirtualIP
@@ -95,20 +94,6 @@ def _load(batches: Iterator[list[bytes]]) -> tuple[Tables, ChunkAssembler]:
         config_entries.restore(tx, memoryview(cut_deep_values(record))[1:])
     tables.index.update(from_snapshot(indexes))
     return tables, chunker
-
-
-def record_types(chunks: Iterable[bytes]) -> set[int]:
-    """Returns the types of the records in a snapshot. Raises `FsmError` or `WireError` if it is damaged."""
-    return {record[0] for records in split_records(chunks) for record in records}
-
-
-def config_entry_kinds(chunks: Iterable[bytes]) -> set[str]:
-    """Returns the kinds of the config entries in a snapshot. Raises `FsmError` if it is damaged."""
-    records = chain.from_iterable(split_records(chunks))
-    try:
-        return {open_request(r[1:])[1] for r in records if r[0] == MessageType.CONFIG_ENTRY}
-    except WireError as error:
-        raise FsmError(f"snapshot cannot be restored: {error}") from error
 
 
 def split_records(chunks: Iterable[bytes]) -> Iterator[list[bytes]]:
@@ -186,7 +171,7 @@ def _restore(tx: Transaction, chunker: ChunkAssembler, number: int, body: memory
     try:
         type_ = MessageType(number)
     except ValueError:
-        raise FsmError(f"Unrecognized msg type {number}") from None
+        raise FsmError(f"Unrecognized msg type {number}: {explain_type(number)}") from None
     if type_ in _ROWS:
         row_type, insert = _ROWS[type_]
         insert(tx, decode_large(body, row_type))

@@ -83,6 +83,10 @@ def _records(
         _plain(MessageType.SERVICE_VIRTUAL_IP, list(t.virtual_ips.values())),
         _plain(MessageType.FREE_VIRTUAL_IP, list(t.free_virtual_ips.values())),
         _registrations(t.node_keys.part(), t.node_snapshots.take()),
+        *(
+            _registrations(of.node_keys.part(), of.node_snapshots.take())
+            for of in t.imported.values()
+        ),
         (
             (MessageType.COORDINATE_BATCH_UPDATE, encode([row]))
             for row in [row for of_node in t.coordinates.values() for row in of_node.values()]
@@ -149,6 +153,7 @@ def _node_request(node: Node) -> RegisterRequest:
         tagged_addresses=node.tagged_addresses,
         node_meta=node.meta,
         locality=node.locality,
+        peer_name=node.peer_name,
         create_index=node.create_index,
         modify_index=node.modify_index,
     )

@@ -8,13 +8,14 @@ from typing import TypeVar
 from proconsul.domain.system_metadata import (
     DELETE,
     KEY_PREFIX,
+    SERVER_TOKEN,
     UPSERT,
     Record,
     SystemMetadataEntry,
     SystemMetadataRequest,
 )
 from proconsul.state.errors import StateError
-from proconsul.state.table import METADATA
+from proconsul.state.table import METADATA, TOKENS
 from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
@@ -37,6 +38,8 @@ def compare_and_set(tx: Transaction, entry: SystemMetadataEntry) -> bool:
 def apply(tx: Transaction, request: SystemMetadataRequest) -> bool | None:
     """Writes or deletes a row, as Consul does. Raises `StateError` for an unknown operation or no key."""
     entry = request.entry or SystemMetadataEntry()
+    if entry.key == SERVER_TOKEN:
+        tx.touch(TOKENS.index)
     if request.op == DELETE:
         METADATA.delete(tx, entry.key)
         return None

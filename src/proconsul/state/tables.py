@@ -140,8 +140,10 @@ class Tables:
         """Keys of these rows by another field that is unique."""
         self.unknown: dict[tuple[int, Any], dict[bytes, Any]] = {}
         """By type and key: fields of rows that our structs lack (`domain.unknown_fields`)."""
-        self.kept: dict[tuple[int, Any], bytes] = {}
+        self.kept: dict[int, dict[Any, bytes]] = {}
         """By type and key: the snapshot records of features that we lack (`state.kept`)."""
+        self.imported: dict[str, Tables] = {}
+        """By peer: the catalog that Consul imported from it. Only snapshots read it."""
 
     @property
     def intentions_migrated(self) -> bool:

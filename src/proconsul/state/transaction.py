@@ -8,8 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Hashable
 from typing import Any, TypeVar
 
+from msgspec import UnsetType
+
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import Tables
+from proconsul.util.gocase import go_lower
 
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
@@ -41,6 +44,16 @@ class Transaction:
         self.queries_by_session: dict[str, list[str]] | None = None
         """The keys of the prepared queries of each session; None until this command destroys one."""
         self._undo: list[tuple[Callable[..., Any], tuple[Any, ...]]] = []
+
+    def for_peer(self, peer: str | UnsetType | None) -> Transaction:
+        """Returns the part of this transaction that changes a peer's catalog; itself without a peer."""
+        if not peer:
+            return self
+        if (key := go_lower(peer)) not in self.t.imported:
+            self.put(self.t.imported, key, Tables())
+        part = Transaction(self.t.imported[key], self.index, preserve=self.preserve)
+        part._undo = self._undo
+        return part
 
     # -- tables that are dicts
 

@@ -87,11 +87,11 @@ def _dispatch(tx: Transaction, op: TxnOp) -> Results:
         intentions.change_row(tx, bytes(op.intention))
         return []
     if op.node is not None:
-        return _node(tx, op.node)
+        return _node(tx.for_peer(op.node.node.peer_name), op.node)
     if op.service is not None:
-        return _service(tx, op.service)
+        return _service(tx.for_peer(op.service.service.peer_name), op.service)
     if op.check is not None:
-        return _check(tx, op.check)
+        return _check(tx.for_peer(op.check.check.peer_name), op.check)
     if op.session is not None:
         if op.session.verb != "delete":
             raise StateError(f'failed to delete session: unknown Session verb "{op.session.verb}"')

@@ -1,8 +1,6 @@
-"""How much there is in the catalog, as Consul counts it, and whether the state uses later fields."""
+"""How much there is in the catalog, as Consul counts it."""
 
 from __future__ import annotations
-
-from typing import Any
 
 from proconsul.domain.catalog import (
     CONNECT_PROXY,
@@ -11,10 +9,8 @@ from proconsul.domain.catalog import (
     MESH_GATEWAY,
     TERMINATING_GATEWAY,
 )
-from proconsul.domain.later_use import later_fields_in
 from proconsul.domain.operator import ServiceUsage
 from proconsul.state.tables import Tables
-from proconsul.util.steps import Steps
 
 _MESH_KINDS = (CONNECT_PROXY, INGRESS_GATEWAY, MESH_GATEWAY, TERMINATING_GATEWAY)
 
@@ -34,19 +30,3 @@ def usage(t: Tables) -> ServiceUsage:
         connect_service_instances=mesh,
         billable_service_instances=max(instances - sum(kinds.values()) - servers, 0),
     )
-
-
-def later_field_in_use(t: Tables) -> Steps[str]:
-    """Returns a field in use that Consul 1.8 lacks, with the type of its row, or ""."""
-    tables: list[dict[Any, Any]] = [
-        t.config_entries,
-        *t.rows.values(),
-        *t.services.values(),
-        *t.checks.values(),
-    ]
-    for table in tables:
-        for row in list(table.values()):
-            if path := next(later_fields_in(row), ""):
-                return f"{path} of a {type(row).__name__}"
-            yield
-    return ""

@@ -13,7 +13,6 @@ from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.messages import MessageType
 from proconsul.domain.unknown_fields import decode_whole
 from proconsul.state.fsm import Fsm
-from proconsul.state.restore import config_entry_kinds
 
 HEADER = b"\x80"
 NODE = {"Node": "n", "Address": "10.0.0.1"}
@@ -66,11 +65,6 @@ def test_a_large_row_of_consul_is_accepted_and_saved_again(name: str) -> None:
     saved = b"".join(fsm.snapshot())
     assert len(saved) >= len(data)
     Fsm().restore([saved])
-
-
-def test_the_kinds_of_entries_are_reported() -> None:
-    data = HEADER + entry("service-intentions") + entry("of-a-later-version")
-    assert config_entry_kinds([data]) == {"service-intentions", "of-a-later-version"}
 
 
 @given(st.binary(max_size=8), st.integers(0, 8))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any
 
 from msgspec import UNSET, Raw, UnsetType, field
 
@@ -10,6 +10,7 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.base import GoStruct, Int64, Uint64
 from proconsul.domain.federation import ZERO_TIME
+from proconsul.domain.fields import Tag
 from proconsul.domain.options import DCSpecificRequest, QueryMeta, QueryOptions, WriteRequest
 
 
@@ -332,7 +333,7 @@ class ACLRequest(_Write, frozen=True, gc=False):
     """A write in the API before Consul 1.4. It is also a command in the log."""
 
     op: str = ""
-    acl: ACL = ACL()
+    acl: Annotated[ACL, Tag.REMOVED_BY_CONSUL_1_16] = ACL()
 
 
 class ACLSpecificRequest(_Read, frozen=True, gc=False):

@@ -115,7 +115,9 @@ class ACLTemplatedPolicy(GoStruct, frozen=True, gc=False):
         return self.template_variables.name if self.template_variables else ""
 
 
-TemplatedPolicies = Annotated[list[ACLTemplatedPolicy] | UnsetType | None, _LATER]
+TemplatedPolicies = Annotated[
+    list[ACLTemplatedPolicy] | UnsetType | None, _LATER | Tag.AFTER_CONSUL_1_16
+]
 
 
 class ACLToken(GoStruct, frozen=True, gc=False):
@@ -130,7 +132,7 @@ class ACLToken(GoStruct, frozen=True, gc=False):
     node_identities: Annotated[list[ACLNodeIdentity] | None, Tag.OMIT_EMPTY] = None
     templated_policies: TemplatedPolicies = UNSET
     type: Annotated[str, Tag.NO_JSON] = ""
-    rules: Annotated[str, Tag.OMIT_EMPTY] = ""
+    rules: Annotated[str, Tag.OMIT_EMPTY | Tag.REMOVED_BY_CONSUL_1_16] = ""
     local: bool = False
     auth_method: Annotated[str, Tag.OMIT_EMPTY] = ""
     raw_expiration_time: Annotated[Raw, Tag.OMIT_EMPTY] = NIL
@@ -273,7 +275,9 @@ class ACLBindingRule(GoStruct, frozen=True, gc=False):
     selector: str = ""
     bind_type: str = ""
     bind_name: str = ""
-    bind_vars: Annotated[ACLTemplateVariables | UnsetType | None, _LATER] = UNSET
+    bind_vars: Annotated[
+        ACLTemplateVariables | UnsetType | None, _LATER | Tag.AFTER_CONSUL_1_16
+    ] = UNSET
     create_index: Uint64 = 0
     modify_index: Uint64 = 0
 

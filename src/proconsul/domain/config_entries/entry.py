@@ -18,6 +18,7 @@ from proconsul.domain.base import GoStruct, Uint64
 from proconsul.domain.definitions import multierror
 from proconsul.domain.errors import DomainError
 from proconsul.domain.fields import Tag, tagged
+from proconsul.domain.levels import Level
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote as quote
 
@@ -65,8 +66,8 @@ class ConfigEntry(_LastFields, frozen=True, gc=False):
 
     KIND = ""
     """The kind of this class. The field `kind` is reliable only after `normalize`."""
-    IN_CONSUL_1_8 = False
-    """Other kinds are kept away from servers of Consul 1.8, which cannot decode them (ADR 14)."""
+    LEVEL = Level.PROCONSUL
+    """Servers below this level cannot decode the kind, so it is kept away from them (ADR 25)."""
     FIELD_TAGS = Tag.OMIT_EMPTY
 
     kind: Annotated[str, Tag.KEEP_EMPTY] = ""

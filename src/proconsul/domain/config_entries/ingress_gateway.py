@@ -21,6 +21,7 @@ from proconsul.domain.config_entries.upstream_config import (
     as_config,
 )
 from proconsul.domain.fields import Later, Tag
+from proconsul.domain.levels import Level
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote as quote
 
@@ -68,7 +69,7 @@ class IngressGatewayConfigEntry(ConfigEntry, frozen=True, gc=False):
     """`ingress-gateway`: the listeners of all gateways that are registered with this name."""
 
     KIND = INGRESS_GATEWAY
-    IN_CONSUL_1_8 = True
+    LEVEL = Level.CONSUL_1_8
 
     tls: GatewayTLSConfig = GatewayTLSConfig()
     listeners: Annotated[list[IngressListener] | None, Tag.KEEP_EMPTY] = None

@@ -20,6 +20,7 @@ from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.config_entries.entry import ConfigEntry
 from proconsul.domain.config_entries.headers import HEADER_NAME
 from proconsul.domain.fields import Alias, Tag
+from proconsul.domain.levels import Level
 from proconsul.util.address import is_ip
 
 JWT_PROVIDER = "jwt-provider"
@@ -82,7 +83,7 @@ class RemoteJWKS(_Sparse, frozen=True, gc=False):
     request_timeout_ms: Int64 = 0
     cache_duration_ns: Int64 = 0
     fetch_asynchronously: bool = False
-    use_sni: bool = False
+    use_sni: Annotated[bool, Tag.AFTER_CONSUL_1_16] = False
     retry_policy: JWKSRetryPolicy | None = None
     jwks_cluster: JWKSCluster | None = field(default=None, name="JWKSCluster")
 
@@ -133,6 +134,7 @@ class JWTProviderConfigEntry(ConfigEntry, frozen=True, gc=False):
     """`jwt-provider`: the keys of an issuer, and where requests carry its tokens."""
 
     KIND = JWT_PROVIDER
+    LEVEL = Level.CONSUL_1_16
 
     json_web_key_set: JSONWebKeySet | None = field(default=None, name="JSONWebKeySet")
     issuer: str = ""

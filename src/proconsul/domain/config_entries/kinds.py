@@ -65,6 +65,7 @@ from proconsul.domain.config_entries.terminating_gateway import (
     LinkedService,
     TerminatingGatewayConfigEntry,
 )
+from proconsul.domain.levels import Level
 
 __all__ = [
     "DEFAULT_NAMESPACE",
@@ -133,5 +134,7 @@ ENTRY_TYPES: dict[str, type[ConfigEntry]] = {
     )
 }
 """The struct of each kind. A kind follows those that it depends on, and replication writes in this order."""
-LATER_KINDS = frozenset(kind for kind, struct in ENTRY_TYPES.items() if not struct.IN_CONSUL_1_8)
+LATER_KINDS = frozenset(
+    kind for kind, struct in ENTRY_TYPES.items() if struct.LEVEL is not Level.CONSUL_1_8
+)
 """The kinds that Consul 1.8 cannot decode."""

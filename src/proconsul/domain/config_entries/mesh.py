@@ -13,6 +13,7 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.config_entries.entry import ConfigEntry, ConfigEntryError
 from proconsul.domain.config_entries.tls_options import TlsOptions
 from proconsul.domain.fields import Tag
+from proconsul.domain.levels import Level
 from proconsul.util.goquote import go_quote as quote
 
 MESH = "mesh"
@@ -63,7 +64,7 @@ class IncomingHttp(GoStruct, frozen=True, gc=False):
 
 class MeshHttpConfig(GoStruct, frozen=True, gc=False):
     sanitize_x_forwarded_client_cert: bool = False
-    incoming: Annotated[IncomingHttp | None, Tag.OMIT_EMPTY] = None
+    incoming: Annotated[IncomingHttp | None, Tag.OMIT_EMPTY | Tag.AFTER_CONSUL_1_16] = None
 
     @property
     def normalization(self) -> RequestNormalization:
@@ -74,13 +75,14 @@ class MeshConfigEntry(ConfigEntry, frozen=True, gc=False):
     """`mesh`. There is only one, with the name `mesh`."""
 
     KIND = MESH
+    LEVEL = Level.CONSUL_1_16
 
     # Go's struct has neither field, so Consul's servers do not send them.
     kind: str = MESH
     name: Annotated[str, Tag.NO_JSON] = MESH
     transparent_proxy: TransparentProxyMeshConfig = TransparentProxyMeshConfig()
     allow_enabling_permissive_mutual_tls: bool = False
-    validate_clusters: bool = False
+    validate_clusters: Annotated[bool, Tag.AFTER_CONSUL_1_16] = False
     tls: MeshTlsConfig | None = None
     http: MeshHttpConfig | None = None
 

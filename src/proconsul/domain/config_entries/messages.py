@@ -25,7 +25,12 @@ from proconsul.domain.base import (
     raw_head,
     view_of,
 )
-from proconsul.domain.catalog import ExposeConfig, MeshGatewayConfig, TransparentProxyConfig
+from proconsul.domain.catalog import (
+    EnvoyExtension,
+    ExposeConfig,
+    MeshGatewayConfig,
+    TransparentProxyConfig,
+)
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.destination import DestinationConfig
 from proconsul.domain.config_entries.entry import ConfigEntryError
@@ -33,6 +38,7 @@ from proconsul.domain.config_entries.forms import make
 from proconsul.domain.decoding import (
     decode_large,
 )
+from proconsul.domain.later_use import unsupported_fields_in
 from proconsul.domain.mesh_requests import PeeredServiceName, ServiceId
 from proconsul.domain.options import QueryMeta
 from proconsul.domain.unknown_fields import decode_whole, used_paths
@@ -228,7 +234,7 @@ def _unsupported(kind: str, raw: Raw) -> Unsupported | None:
         return Unsupported(kind, decode(_struct(raw), c.AnyConfigEntry).name, "unknown kind")
     entry, unknown = decode_whole(*_packed(kind, raw))
     derived = {"Hash", "Protocol"}  # Later versions compute these from the other fields.
-    fields = ", ".join(sorted(set(used_paths(unknown)) - derived))
+    fields = ", ".join(sorted({*used_paths(unknown), *unsupported_fields_in(entry)} - derived))
     return Unsupported(kind, entry.name, f"unknown field {fields}") if fields else None
 
 
@@ -283,6 +289,7 @@ class _ServiceConfigBody(QueryMeta, frozen=True, gc=False):
     mode: str | UnsetType = UNSET
     transparent_proxy: TransparentProxyConfig | UnsetType = UNSET
     mutual_tls_mode: str | UnsetType = UNSET
+    envoy_extensions: list[EnvoyExtension] | UnsetType | None = UNSET
     destination: DestinationConfig | UnsetType = UNSET
     meta: dict[str, str] | UnsetType | None = UNSET
 

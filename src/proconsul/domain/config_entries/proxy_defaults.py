@@ -11,10 +11,16 @@ from typing_extensions import override
 
 from proconsul.domain.access_logs import AccessLogs
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.catalog import ExposeConfig, MeshGatewayConfig, TransparentProxyConfig
+from proconsul.domain.catalog import (
+    EnvoyExtension,
+    ExposeConfig,
+    MeshGatewayConfig,
+    TransparentProxyConfig,
+)
 from proconsul.domain.config_entries.entry import ConfigEntry, ConfigEntryError, unset_if_empty
-from proconsul.domain.fields import Tag, ToJson
+from proconsul.domain.fields import Kept, Tag, ToJson
 from proconsul.domain.json_view import object_view
+from proconsul.domain.levels import Level
 from proconsul.domain.validate import free_form_problem, mode_problems
 from proconsul.util.goquote import go_quote as quote
 
@@ -26,7 +32,7 @@ class ProxyConfigEntry(ConfigEntry, frozen=True, gc=False):
     """`proxy-defaults`. There is only one, with the name `global`."""
 
     KIND = PROXY_DEFAULTS
-    IN_CONSUL_1_8 = True
+    LEVEL = Level.CONSUL_1_8
 
     config: Annotated[dict[str, Any] | None, Tag.KEEP_EMPTY] = None
     mode: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = UNSET
@@ -41,6 +47,7 @@ class ProxyConfigEntry(ConfigEntry, frozen=True, gc=False):
     access_logs: Annotated[
         AccessLogs | UnsetType, Tag.AFTER_CONSUL_1_8 | Tag.KEEP_EMPTY, ToJson(object_view)
     ] = UNSET
+    envoy_extensions: Kept[list[EnvoyExtension]] = UNSET
 
     @override
     def normalize(self) -> Self:

@@ -107,6 +107,8 @@ def _overlaid(proxy: c.ProxyConfigEntry, service: c.ServiceConfigEntry) -> dict[
         "mode": service.mode or proxy.mode,
         "transparent_proxy": _transparent(service.transparent_proxy, proxy.transparent_proxy),
         "mutual_tls_mode": service.mutual_tls_mode or proxy.mutual_tls_mode,
+        "envoy_extensions": [*(proxy.envoy_extensions or ()), *(service.envoy_extensions or ())]
+        or UNSET,
     }
 
 
@@ -159,7 +161,11 @@ def _upstream_configs(
     defaults = as_config(central.defaults) if central.defaults else {}
     if request.mesh_gateway and request.mesh_gateway.mode:
         defaults.pop("mesh_gateway", None)  # the proxy's own mode yields only to an override
-    overrides = {go_lower(override.name): override for override in central.overrides or ()}
+    overrides = {
+        go_lower(override.name): override
+        for override in central.overrides or ()
+        if not override.peer
+    }
     configs, chars = {}, 0
     for name in dict.fromkeys(names):
         config = defaults

@@ -10,13 +10,19 @@ from msgspec.structs import replace
 from typing_extensions import override
 
 from proconsul.domain.base import Int64
-from proconsul.domain.catalog import ExposeConfig, MeshGatewayConfig, TransparentProxyConfig
+from proconsul.domain.catalog import (
+    EnvoyExtension,
+    ExposeConfig,
+    MeshGatewayConfig,
+    TransparentProxyConfig,
+)
 from proconsul.domain.config_entries.destination import DestinationConfig
 from proconsul.domain.config_entries.entry import ConfigEntry, unset_if_empty
 from proconsul.domain.config_entries.proxy_defaults import ProxyConfigEntry, default_protocol
 from proconsul.domain.config_entries.upstream_config import UpstreamConfiguration, balance_problems
-from proconsul.domain.fields import Tag, ToJson
+from proconsul.domain.fields import Kept, Tag, ToJson
 from proconsul.domain.json_view import object_view
+from proconsul.domain.levels import Level
 from proconsul.domain.validate import mode_problems
 from proconsul.util.gocase import go_lower
 
@@ -35,7 +41,7 @@ class ServiceConfigEntry(ConfigEntry, frozen=True, gc=False):
     """`service-defaults`: settings for all instances of a service."""
 
     KIND = SERVICE_DEFAULTS
-    IN_CONSUL_1_8 = True
+    LEVEL = Level.CONSUL_1_8
 
     protocol: Annotated[str, Tag.KEEP_EMPTY] = ""
     mode: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = UNSET
@@ -56,7 +62,10 @@ class ServiceConfigEntry(ConfigEntry, frozen=True, gc=False):
     local_connect_timeout_ms: _LaterNumber = UNSET
     local_request_timeout_ms: _LaterNumber = UNSET
     balance_inbound_connections: Annotated[str | UnsetType, Tag.AFTER_CONSUL_1_8] = UNSET
-    max_request_headers_kb: _LaterNumber = field(default=UNSET, name="MaxRequestHeadersKB")
+    max_request_headers_kb: Annotated[_LaterNumber, Tag.AFTER_CONSUL_1_16] = field(
+        default=UNSET, name="MaxRequestHeadersKB"
+    )
+    envoy_extensions: Kept[list[EnvoyExtension]] = UNSET
 
     def proxy_config(self) -> dict[str, Any]:
         """Returns the fields that become settings of the same name in the `config` of a proxy."""

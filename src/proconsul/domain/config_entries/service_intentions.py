@@ -35,6 +35,7 @@ from proconsul.domain.intention_permissions import (
     precedence_of,
     provider_names,
 )
+from proconsul.domain.levels import Level
 from proconsul.domain.regexp import RegexpError, check_for_envoy
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote as quote
@@ -91,11 +92,14 @@ class ServiceIntentionsConfigEntry(ConfigEntry, frozen=True, gc=False):
     """
 
     KIND = SERVICE_INTENTIONS
+    LEVEL = Level.CONSUL_1_9
 
     sources: list[SourceIntention] | None = None
     namespace: str = ""
     partition: str = ""
-    jwt: IntentionJWTRequirement | None = field(default=None, name="JWT")
+    jwt: Annotated[IntentionJWTRequirement | None, Tag.AFTER_CONSUL_1_8] = field(
+        default=None, name="JWT"
+    )
 
     def jwt_providers(self) -> set[str]:
         """Returns the names of the `jwt-provider` entries that this entry needs."""

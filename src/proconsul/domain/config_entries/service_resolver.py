@@ -12,8 +12,9 @@ from typing_extensions import override
 from proconsul.domain.base import GoStruct
 from proconsul.domain.config_entries.entry import WILDCARD, ConfigEntry
 from proconsul.domain.config_entries.load_balancer import LoadBalancer
-from proconsul.domain.fields import Later, Tag
+from proconsul.domain.fields import Kept, Later, Tag
 from proconsul.domain.json_view import DurationString, LaterDuration
+from proconsul.domain.levels import Level
 from proconsul.util.goduration import format_duration_ns
 from proconsul.util.goquote import go_quote as quote
 
@@ -38,6 +39,7 @@ class ServiceResolverRedirect(GoStruct, frozen=True, gc=False):
     service_subset: str = ""
     namespace: str = ""
     datacenter: str = ""
+    peer: Kept[str] = UNSET
 
 
 class ServiceResolverFailover(GoStruct, frozen=True, gc=False):
@@ -50,8 +52,10 @@ class ServiceResolverFailover(GoStruct, frozen=True, gc=False):
     targets: Later[list[ServiceResolverRedirect]] = UNSET
 
     def alternatives(self) -> list[ServiceResolverRedirect]:
-        """Returns the targets in order, in whichever form they were given."""
-        return self.targets or [
+        """Returns the targets in order, in whichever form they were given. Peers are left out."""
+        if self.targets:
+            return [target for target in self.targets if not target.peer]
+        return [
             ServiceResolverRedirect(self.service, self.service_subset, self.namespace, datacenter)
             for datacenter in self.datacenters or ("",)
         ]
@@ -61,7 +65,7 @@ class ServiceResolverConfigEntry(ConfigEntry, frozen=True, gc=False):
     """`service-resolver`: selects the instances for a name, and the alternatives if there are none."""
 
     KIND = SERVICE_RESOLVER
-    IN_CONSUL_1_8 = True
+    LEVEL = Level.CONSUL_1_8
 
     default_subset: str = ""
     subsets: dict[str, ServiceResolverSubset] | None = None

@@ -14,6 +14,7 @@ from proconsul.domain.config_entries.entry import ConfigEntry
 from proconsul.domain.config_entries.headers import HeaderChanges
 from proconsul.domain.fields import Later, Tag
 from proconsul.domain.json_view import DurationString, LaterDuration
+from proconsul.domain.levels import Level
 from proconsul.util.goquote import go_quote as quote
 
 SERVICE_ROUTER = "service-router"
@@ -54,7 +55,7 @@ class ServiceRouteHTTPMatch(GoStruct, frozen=True, gc=False):
     path_exact: str = ""
     path_prefix: str = ""
     path_regex: str = ""
-    case_insensitive: Later[bool] = UNSET
+    case_insensitive: Annotated[Later[bool], Tag.AFTER_CONSUL_1_16] = UNSET
     """It applies to the path."""
     header: list[ServiceRouteHTTPMatchHeader] | None = None
     query_param: list[ServiceRouteHTTPMatchQueryParam] | None = None
@@ -95,7 +96,7 @@ class ServiceRouterConfigEntry(ConfigEntry, frozen=True, gc=False):
     """`service-router`: the first matching route decides where a request goes."""
 
     KIND = SERVICE_ROUTER
-    IN_CONSUL_1_8 = True
+    LEVEL = Level.CONSUL_1_8
 
     routes: Annotated[list[ServiceRoute] | None, Tag.KEEP_EMPTY] = None
 

@@ -14,6 +14,7 @@ from proconsul.domain.config_entries.entry import ConfigEntry
 from proconsul.domain.config_entries.headers import HeaderChanges
 from proconsul.domain.fields import Tag, ToJson
 from proconsul.domain.golang.json import number
+from proconsul.domain.levels import Level
 from proconsul.util.goquote import go_quote as quote
 
 SERVICE_SPLITTER = "service-splitter"
@@ -39,7 +40,7 @@ class ServiceSplitterConfigEntry(ConfigEntry, frozen=True, gc=False):
     """`service-splitter`: divides the requests. The sum of all weights is 100."""
 
     KIND = SERVICE_SPLITTER
-    IN_CONSUL_1_8 = True
+    LEVEL = Level.CONSUL_1_8
 
     splits: Annotated[list[ServiceSplit] | None, Tag.KEEP_EMPTY] = None
 

@@ -12,6 +12,7 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import GoStruct
 from proconsul.domain.config_entries.entry import ConfigEntry
 from proconsul.domain.fields import Tag
+from proconsul.domain.levels import Level
 from proconsul.util.goquote import go_quote as quote
 
 TERMINATING_GATEWAY = "terminating-gateway"
@@ -33,7 +34,7 @@ class TerminatingGatewayConfigEntry(ConfigEntry, frozen=True, gc=False):
     """`terminating-gateway`: the services that can be reached through it."""
 
     KIND = TERMINATING_GATEWAY
-    IN_CONSUL_1_8 = True
+    LEVEL = Level.CONSUL_1_8
 
     services: Annotated[list[LinkedService] | None, Tag.KEEP_EMPTY] = None
 

@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Self
 
-from msgspec import field
+from msgspec import UNSET, field
 from msgspec.structs import replace
 
 from proconsul.domain.base import GoStruct, Int64, Uint64
 from proconsul.domain.catalog import MeshGatewayConfig
 from proconsul.domain.config_entries.entry import WILDCARD
-from proconsul.domain.fields import Tag, declared_fields
+from proconsul.domain.fields import Kept, Tag, declared_fields
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote as quote
 
@@ -26,7 +26,7 @@ def as_config(struct: GoStruct) -> dict[str, Any]:
     return {
         member.config_name: as_config(value) if isinstance(value, GoStruct) else value
         for member in declared_fields(type(struct))
-        if (value := getattr(struct, member.name)) != member.default
+        if (value := getattr(struct, member.name)) != member.default and Tag.KEPT not in member.tags
     }
 
 
@@ -84,6 +84,7 @@ class UpstreamSettings(GoStruct, frozen=True, gc=False):
     passive_health_check: PassiveHealthCheck | None = None
     mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
     balance_outbound_connections: str = ""
+    peer: Kept[str] = UNSET
 
     def normalize(self) -> Self:
         timeout_ms = max(self.connect_timeout_ms, 0)

@@ -69,7 +69,7 @@ def _fields(type_: type) -> dict[str, tuple[str, Any, str]]:
     """Returns (attribute, annotation, Go's name) by the key in lower case."""
     table: dict[str, tuple[str, Any, str]] = {}
     for struct_field in declared_fields(type_):
-        if struct_field.name in RAFT_INDEXES:
+        if struct_field.name in RAFT_INDEXES or Tag.KEPT in struct_field.tags:
             continue
         entry = (struct_field.name, struct_field.type, struct_field.encode_name)
         table[struct_field.encode_name.lower()] = entry

@@ -313,6 +313,11 @@ class Raft:
         upto = state.log.compact(index, term, state.config.trailing_logs)
         state.out.delete_to = max(state.out.delete_to, upto)
 
+    def drop_trailing(self) -> None:
+        """Deletes all entries that the snapshot contains, so that a new server has to install it."""
+        log, out = self.state.log, self.state.out
+        out.delete_to = max(out.delete_to, log.compact(log.snapshot_index, log.snapshot_term, 0))
+
     def leader_died(self, address: str, now: float) -> None:
         """Starts an election soon, because the process of the leader at `address` has certainly ended.
 

@@ -80,8 +80,9 @@ class BindingRules:
             and self._context.has_consul_servers()
         ):
             raise RequestError(
-                f"{self._context.datacenter} has a server of Consul 1.8, which fails logins with the "
-                f"BindType {rule.bind_type}: bind a role, or replace that server with proconsul"
+                f"{self._context.datacenter} has a server of {self._context.level().label}, which "
+                f"fails logins with the BindType {rule.bind_type}: bind a role, or "
+                "replace that server with proconsul"
             )
         if rule.bind_type == bindings.POLICY:
             await store_if_linked(self._system, [t.ACLLink(name=rule.bind_name)])

@@ -18,7 +18,9 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.base import encode
 from proconsul.domain.federation import raw_time
+from proconsul.domain.levels import Level
 from proconsul.domain.messages import MessageType
+from proconsul.domain.system_metadata import SERVER_TOKEN
 from proconsul.domain.validate import is_uuid
 from proconsul.federation.replicator import Replicator
 from proconsul.rpc.blocking import next_change
@@ -38,12 +40,20 @@ UPGRADES_MAX = 128
 ROUND_S = 1.0
 """Between rounds of upgrades, and of looking for expired tokens."""
 WATCH_S = 300.0
+_IMPLIED_RULES = 'mesh = "write"\npeering = "write"\n'
+"""Later versions add these to the built-in policy. They follow from `operator`."""
 
 
 async def initialize(system: AclSystem) -> None:
     """Write what every ACL system has. Raises `ProconsulError`."""
     if not system.settings.enabled:
         return
+    if (
+        system.context.store.metadata.row(SERVER_TOKEN).value
+        and system.context.level() > Level.CONSUL_1_8
+    ):
+        # As in Consul, each leader replaces it, so that the one in a backup is soon worthless.
+        await system.context.set_metadata(SERVER_TOKEN, str(uuid.uuid4()))
     if not system.is_primary:
         await _forget_redacted(system)
         return
@@ -88,7 +98,7 @@ async def _forget_redacted(system: AclSystem) -> None:
 async def _ensure_policy(system: AclSystem) -> None:
     """The built-in policy, with today's rules; users may have given it another name."""
     existing = system.rows.by_id(POLICIES, t.POLICY_MANAGEMENT_ID).value
-    if existing is not None and existing.rules == t.MANAGEMENT_RULES:
+    if existing is not None and existing.rules.replace(_IMPLIED_RULES, "") == t.MANAGEMENT_RULES:
         return
     policy = t.ACLPolicy(
         id=t.POLICY_MANAGEMENT_ID,

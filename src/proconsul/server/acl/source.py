@@ -6,6 +6,7 @@ tokens only if the configuration says so. Until the first rows have arrived, the
 
 from __future__ import annotations
 
+import hmac
 import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
@@ -14,7 +15,8 @@ from proconsul.acl.remote_rows import Environment
 from proconsul.acl.resolver import TokenResolver
 from proconsul.acl.settings import AclSettings
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
-from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
+from proconsul.domain.acl.types import TYPE_MANAGEMENT, ACLPolicy, ACLRole, ACLToken
+from proconsul.domain.system_metadata import SERVER_TOKEN
 from proconsul.state.acl import Named
 from proconsul.state.store import Store
 from proconsul.state.table import POLICIES, ROLES, TOKENS, Table
@@ -33,6 +35,11 @@ class StoreSource:
         self._has_tokens = is_primary or settings.token_replication
 
     def token(self, secret: str) -> tuple[bool, ACLToken | None]:
+        expected = self._store.metadata.row(SERVER_TOKEN).value
+        if expected and (expected + secret).isascii() and hmac.compare_digest(expected, secret):
+            return True, ACLToken(
+                accessor_id=SERVER_TOKEN, secret_id=secret, type=TYPE_MANAGEMENT, local=True
+            )
         if not self._has_tokens:
             return False, None
         token = self._store.acl.token_by_secret(secret).value

@@ -49,9 +49,7 @@ async def reconfigure(authority: CertificateAuthority, given: ca.CAConfiguration
         if config.provider == VAULT:
             parse_vault(config.config, needs_root=authority.is_primary)
             if old.provider != VAULT and authority.context.has_consul_servers():
-                raise CaError(
-                    "a server of Consul 1.8 cannot use our keys in Vault: replace it first"
-                )
+                raise CaError("a server of Consul cannot use our keys in Vault: replace it first")
         new = await authority.provider(config).prepared()
     except ProconsulError as error:
         raise CaError(f"error configuring provider: {error}") from error

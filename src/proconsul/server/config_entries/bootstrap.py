@@ -7,9 +7,15 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from proconsul.domain.config_entries.kinds import MESH, SERVICE_INTENTIONS, UPSERT_CAS, ConfigEntry
+from proconsul.domain.config_entries.kinds import (
+    LATER_KINDS,
+    MESH,
+    SERVICE_INTENTIONS,
+    UPSERT_CAS,
+    ConfigEntry,
+)
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
-from proconsul.domain.later_use import later_fields_in
+from proconsul.domain.later_use import unstorable
 from proconsul.server.config_entries.admission import check_permissive
 from proconsul.server.config_entries.intentions import check_fit, commit_entry, refuse_beside_consul
 from proconsul.server.reads import RequestError
@@ -31,14 +37,12 @@ async def bootstrap_config_entries(context: ServerContext) -> None:
     ):
         if context.store.config_entries.get(entry.kind, entry.name).value is not None:
             continue
-        if not entry.IN_CONSUL_1_8 and not _can_have(context, entry):
+        if entry.KIND in LATER_KINDS and not _can_have(context, entry):
             continue
         try:
             check_permissive(context.store, entry)
-            if (path := next(later_fields_in(entry), "")) and context.has_consul_servers():
-                raise RequestError(
-                    f"a server of Consul 1.8 cannot store {path}: replace that server"
-                )
+            if problem := unstorable(entry, context.datacenter, context.level()):
+                raise RequestError(problem)
         except RequestError as error:
             log.error("config_entries.bootstrap: %s/%s: %s", entry.kind, entry.name, error)
             continue
@@ -58,4 +62,4 @@ def _can_have(context: ServerContext, entry: ConfigEntry) -> bool:
         check_fit(context.store, entry)
     except RequestError as error:
         log.error("config_entries.bootstrap: %s/%s: %s", entry.kind, entry.name, error)
-    return not context.has_consul_servers()
+    return context.level() >= entry.LEVEL

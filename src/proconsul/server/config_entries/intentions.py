@@ -20,6 +20,7 @@ from proconsul.domain.config_entries.service_defaults import protocol_of
 from proconsul.domain.discovery_chain.graph import HTTP_PROTOCOLS
 from proconsul.domain.intention import ALLOW, Intention, completed
 from proconsul.domain.intention_entries import source_of
+from proconsul.domain.levels import Level
 from proconsul.domain.messages import MessageType
 from proconsul.runtime.workers import compute
 from proconsul.server.acl.filtering import require
@@ -47,19 +48,25 @@ async def validate_entry(entry: c.ConfigEntry) -> None:
 
 
 async def commit_entry(context: ServerContext, request: ConfigEntryRequest) -> Any:
-    """Commits a change of an entry of any kind, in a command that cannot stop a server of Consul 1.8."""
-    if request.entry.KIND in c.LATER_KINDS:
+    """Commits a change of an entry of any kind, in a command that cannot stop a server of Consul.
+
+    The log must also suit a server that joins later, which may be Consul 1.8 until intentions are migrated.
+    """
+    level = context.level()
+    if level is Level.PROCONSUL:
+        level = Level.CONSUL_1_16 if context.store.tables.intentions_migrated else Level.CONSUL_1_8
+    if level < request.entry.LEVEL:
         return await context.apply(MessageType.SERVICE_INTENTIONS, request, may_ignore=True)
     return await context.apply(MessageType.CONFIG_ENTRY, request)
 
 
 def refuse_beside_consul(context: ServerContext, kind: str) -> None:
     """Raises `RequestError` if a server of this datacenter could not read entries of this kind."""
-    if kind in c.LATER_KINDS and context.has_consul_servers():
+    if kind in c.LATER_KINDS and (level := context.level()) < c.ENTRY_TYPES[kind].LEVEL:
         is_intentions = kind == c.SERVICE_INTENTIONS
         raise RequestError(
             f"{kind}{'' if is_intentions else ' entries'} are refused, because a server of datacenter "
-            f"{context.datacenter} runs Consul 1.8, which cannot read them, or is missing in the gossip. "
+            f"{context.datacenter} runs {level.label}, which cannot read them, or is missing in gossip. "
             "Replace or remove the servers without the tag proconsul in `members -detailed`"
             + (". Until then, use `intention create`" if is_intentions else "")
         )

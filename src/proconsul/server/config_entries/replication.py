@@ -105,9 +105,9 @@ class ConfigEntryReplica:
     async def _apply(self, operations: Sequence[EntryOperation], progress: RoundProgress) -> None:
         for op, entry in operations:
             request = ConfigEntryRequest(op, self._context.datacenter, entry)
-            if op != c.DELETE and not entry.IN_CONSUL_1_8 and self._context.has_consul_servers():
+            if op != c.DELETE and (level := self._context.level()) < entry.LEVEL:
                 raise StateError(
-                    "a server of this datacenter runs Consul 1.8, which cannot read this kind"
+                    f"a server of this datacenter runs {level.label}, which cannot read this kind"
                 )
             await commit_entry(self._context, request)
             if op == c.DELETE:

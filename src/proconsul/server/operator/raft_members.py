@@ -11,16 +11,11 @@ import logging
 
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
-from proconsul.cluster.versions import drops_later_fields
-from proconsul.domain.config_entries.kinds import SERVICE_INTENTIONS
 from proconsul.gossip.core.serf import Member
 from proconsul.gossip.pool import GossipPool
 from proconsul.raft.node import RaftNode
-from proconsul.runtime.scheduler import run_steps
 from proconsul.server.catalog import reconcile
 from proconsul.server.config import ServerConfig
-from proconsul.state.store import Store
-from proconsul.state.usage import later_field_in_use
 from proconsul.util.address import host_port
 
 log = logging.getLogger("proconsul.server")
@@ -35,56 +30,9 @@ class RaftMembers:
 
     def __init__(self, config: ServerConfig, raft: RaftNode, lan: GossipPool) -> None:
         self._config, self._raft, self._lan = config, raft, lan
-        self._plain_index = 0
-        """The index of later kinds and records when `admit` last took a snapshot without them."""
 
     def _deadline(self) -> float:
         return asyncio.get_running_loop().time() + CHANGE_S
-
-    async def admit(self, meta: ServerMeta, store: Store) -> bool:
-        """Returns False for a server of real Consul while there are records, later fields or kinds (ADR 14).
-
-        Once they are deleted, takes a snapshot, since Consul could not read the last one.
-        """
-        if not drops_later_fields(meta):
-            return True
-        if store.metadata.has_records():
-            log.error(
-                "Server %s runs Consul, which cannot keep this datacenter's invitations, agents' CA, "
-                "changes of the federation, virtual IPs, or its ranking for service-failover entries. It "
-                "is not added to Raft. Replace it with proconsul",
-                meta.name,
-            )
-            return False
-        is_new = all(peer.id != meta.id for peer in self._raft.configuration()[0].servers)
-        if (
-            is_new
-            and drops_later_fields(meta)
-            and (path := await run_steps(later_field_in_use(store.tables)))
-        ):
-            log.error(
-                "Server %s runs Consul, which cannot store %s. It is not added to Raft. "
-                "Remove that setting, or replace the server with proconsul",
-                meta.name,
-                path,
-            )
-            return False
-        index = store.metadata.last_write()
-        if store.config_entries.had_later_kinds():
-            index = max(index, store.config_entries.get(SERVICE_INTENTIONS, "").index)
-        if meta.is_proconsul or not index:
-            return True
-        if not store.config_entries.has_later_kinds() and index != self._plain_index:
-            await self._raft.snapshot()
-            self._plain_index = index
-        if store.config_entries.has_later_kinds():
-            log.error(
-                "Server %s runs Consul, which cannot read service-intentions or service-failover entries. "
-                "It is not added to Raft. Stop it, or delete these entries and use `intention create`",
-                meta.name,
-            )
-            return False
-        return True
 
     async def joined(self, meta: ServerMeta) -> None:
         """Makes sure that Raft has a server that is alive, with this ID and address."""

@@ -16,7 +16,6 @@ from typing import IO, TYPE_CHECKING, BinaryIO, TypeVar, cast
 
 from proconsul.domain import errors
 from proconsul.domain.errors import DomainError
-from proconsul.domain.messages import MessageType
 from proconsul.domain.operator import SnapshotOp, SnapshotRequest, SnapshotResponse
 from proconsul.net.stream import PushStream
 from proconsul.raft.core.types import LeadershipLost
@@ -25,11 +24,9 @@ from proconsul.raft.snapshots import Snapshot
 from proconsul.rpc.dialer import Dialer, HopError
 from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotRelay, serve
 from proconsul.runtime.workers import load
-from proconsul.server.config_entries.intentions import refuse_beside_consul
 from proconsul.state.errors import FsmError
-from proconsul.state.restore import config_entry_kinds, record_types
+from proconsul.state.portability import unshareable
 from proconsul.state.restore import load as load_state
-from proconsul.state.usage import later_field_in_use
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
 from proconsul.wire.raft import SNAPSHOT_VERSION
@@ -199,25 +196,22 @@ class Snapshots:
             raise failure
 
     async def _check_for_consul(self, state: BinaryIO) -> None:
-        """Refuses a snapshot with later kinds, later fields or records, which Consul could not restore."""
+        """Refuses a snapshot that the Consul servers of this datacenter could not share with us."""
+        level = self._context.level()
 
-        def chunks() -> Iterator[bytes]:
+        def search() -> str:
             state.seek(0)
-            return iter(lambda: state.read(READ_BYTES), b"")
+            tables, _ = load_state(iter(lambda: state.read(READ_BYTES), b""))
+            return run_to_completion(unshareable(tables, level))
 
         try:
-            kinds = await asyncio.to_thread(config_entry_kinds, chunks())
-            field = await asyncio.to_thread(
-                lambda: run_to_completion(later_field_in_use(load_state(chunks())[0]))
-            )
+            found = await asyncio.to_thread(search)
         except FsmError as error:
             raise _failed(f"failed to restore snapshot: {error}") from error
-        for kind in kinds:
-            refuse_beside_consul(self._context, kind)
-        if field or MessageType.SYSTEM_METADATA in await asyncio.to_thread(record_types, chunks()):
+        if found:
             raise _failed(
-                f"the snapshot has {field or 'system metadata'}, which the Consul servers of this "
-                "datacenter cannot restore: replace them with proconsul first"
+                f"the snapshot has {found}, which cannot be restored while this datacenter has servers "
+                f"of {level.label}: replace them with proconsul first"
             )
 
     async def _replace(

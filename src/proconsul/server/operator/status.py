@@ -20,10 +20,14 @@ class RaftViews:
     """What `Status.*`, `Operator.*` and `consul info` show of Raft."""
 
     def __init__(
-        self, raft: RaftNode, servers_for: Callable[[Iterable[RaftPeer]], list[ServerMeta]]
+        self,
+        raft: RaftNode,
+        servers_for: Callable[[Iterable[RaftPeer]], list[ServerMeta]],
+        declines_vote: Callable[[], bool] = lambda: False,
     ) -> None:
         """`servers_for(peers)` returns the servers in the LAN pool with the ID or address of a peer."""
         self._raft, self._servers_for = raft, servers_for
+        self._declines_vote = declines_vote
 
     def addresses(self) -> list[str]:
         """Returns the `ip:port` of all servers in Raft's configuration."""
@@ -64,7 +68,8 @@ class RaftViews:
         return RaftStats(
             last_contact=contact_text(raft.last_contact_s),
             last_index=raft.last_index,
-            last_term=raft.last_term,
+            # Autopilot promotes only the servers that are in the leader's term.
+            last_term=0 if self._declines_vote() else raft.last_term,
         )
 
 

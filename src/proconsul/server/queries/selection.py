@@ -21,6 +21,8 @@ def selected(
 ) -> Steps[list[CheckServiceNode]]:
     """Returns the healthy instances of `readable` services that the query selects, in the catalog's order."""
     wanted = query.service
+    if wanted.peer:
+        return []
     found = yield from store.catalog.check_service_nodes(
         wanted.service, connect=wanted.connect or connect, readable=readable
     )

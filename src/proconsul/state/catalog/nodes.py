@@ -32,6 +32,12 @@ from proconsul.util.gocase import equal_fold, go_lower
 
 def ensure_registration(tx: Transaction, request: RegisterRequest) -> None:
     """Registers a node with its service and checks. Rows that stay the same are not written."""
+    for row in (request.service, request.check, *(request.checks or ())):
+        if row is not None and (row.peer_name or "") != (request.peer_name or ""):
+            raise StateError(
+                "Cannot register services and checks for multiple peer names in one request"
+            )
+    tx = tx.for_peer(request.peer_name)
     existing = tx.t.nodes.get(go_lower(request.node))
     if request.changes_node(existing):
         node = request.as_node()

@@ -169,7 +169,7 @@ async def test_a_join_that_is_interrupted_after_any_write_can_be_finished(
     line, machine = await cluster.invite("dc1", "gateway"), applicant("g1", "gateway")
     context = cluster.first.context
     apply = context.apply
-    pending = [MessageType.RECORD, MessageType.ACL_POLICY_SET, MessageType.ACL_TOKEN_SET]
+    pending = [MessageType.SYSTEM_METADATA, MessageType.ACL_POLICY_SET, MessageType.ACL_TOKEN_SET]
     task = asyncio.current_task()
 
     async def interrupted(type_: MessageType, request: Any, **options: bool) -> Any:

@@ -1,0 +1,130 @@
+"""Decides whether our servers and Consul's may share a quorum (ADR 25).
+
+Our leader checks a server of Consul before it adds it. Consul's leader adds anybody, so our servers check for
+themselves. A voter never withdraws, because that could cost the quorum.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterable
+
+from proconsul.cluster.server_meta import ServerMeta
+from proconsul.cluster.versions import level_of, may_vote
+from proconsul.domain.levels import Level
+from proconsul.raft.core.membership import has_vote, voters
+from proconsul.raft.node import RaftNode
+from proconsul.runtime.scheduler import run_steps
+from proconsul.server.context import ServerContext
+from proconsul.state import peerings
+from proconsul.state.portability import unshareable
+from proconsul.util.errors import ProconsulError
+from proconsul.wire.raft import RaftPeer
+
+log = logging.getLogger("proconsul.server")
+
+CHECK_S = 5.0
+REPEAT_S = 30.0
+TRANSFER_S = 2.0
+
+
+async def admit(
+    context: ServerContext,
+    raft: RaftNode,
+    server: ServerMeta,
+    add: Callable[[ServerMeta], Awaitable[None]],
+) -> None:
+    """Calls `add`, unless a new server of Consul could not share the state. Raises Raft's errors."""
+    level, store = level_of(server), context.store
+    if level is Level.PROCONSUL or any(
+        peer.id == server.id for peer in raft.configuration()[0].servers
+    ):
+        await add(server)
+        return
+    if not await _fits(context, server):
+        return
+    context.joining_level = level
+    try:
+        await context.barrier()  # for the writes that were proposed during the first check
+        if not await _fits(context, server):
+            return
+        if store.config_entries.had_later_kinds() or store.metadata.last_write():
+            # The last snapshot may have what was deleted since, and Consul skips our own log entries.
+            await raft.snapshot(keep_trailing=False)
+        if store.metadata.has_records():
+            log.warning(
+                "Server %s runs Consul, which keeps but ignores invitations, the agents' CA, and promotions "
+                "and removals of datacenters. They have no effect while it leads",
+                server.name,
+            )
+        await add(server)
+    finally:
+        context.joining_level = Level.PROCONSUL
+
+
+async def _fits(context: ServerContext, server: ServerMeta) -> bool:
+    if found := await run_steps(unshareable(context.store.tables, level_of(server))):
+        log.error(
+            "Server %s runs Consul %s, with which we cannot share %s. It is not added to Raft. "
+            "Remove that, or replace the server with proconsul",
+            server.name, server.build, found,
+        )  # fmt: skip
+    return not found
+
+
+class QuorumGuard:
+    """Keeps this server from voting, or at least from leading, where it could not do Consul's work."""
+
+    def __init__(
+        self,
+        context: ServerContext,
+        raft: RaftNode,
+        servers_for: Callable[[Iterable[RaftPeer]], list[ServerMeta]],
+    ) -> None:
+        self._context, self._raft, self._servers_for = context, raft, servers_for
+
+    def _consul_voters(self) -> list[ServerMeta]:
+        servers = self._servers_for(voters(self._raft.configuration()[0]))
+        return [server for server in servers if not server.is_proconsul]
+
+    def _obstacle(self) -> str:
+        servers, leader = self._consul_voters(), self._raft.leader
+        for server in servers:
+            if leader and leader[0] == server.id and not may_vote(server):
+                return (
+                    f"the leader {server.node} runs Consul Enterprise or a version after 1.22 "
+                    f"({server.build}), whose log proconsul cannot apply. Run Consul on this server"
+                )
+        if servers and (names := peerings.active(self._context.store.tables)):
+            return (
+                f"the datacenter has the peering {names[0]}, which proconsul cannot maintain. "
+                "Delete it with `consul peering delete`, or run Consul on this server"
+            )
+        return ""
+
+    def declines_vote(self) -> bool:
+        """Returns True if this server has no vote and must not get one."""
+        node_id = self._context.config.identity.node_id
+        return not has_vote(self._raft.configuration()[0], node_id) and bool(self._obstacle())
+
+    async def until_refused(self) -> str:
+        """Returns the reason once this server has to leave. A voter reports it and avoids leading instead."""
+        obstacle = ""
+        while True:
+            await asyncio.sleep(CHECK_S)
+            earlier, obstacle = obstacle, self._obstacle()
+            if not obstacle or obstacle != earlier:
+                continue  # The log that is being replayed may delete the peering again.
+            if self.declines_vote():
+                return f"refusing to join the quorum: {obstacle}"
+            log.error("This server keeps its vote only to protect the quorum: %s", obstacle)
+            if self._raft.is_leader and (others := list(filter(may_vote, self._consul_voters()))):
+                deadline = asyncio.get_running_loop().time() + TRANSFER_S
+                try:
+                    await self._raft.leadership_transfer(
+                        deadline, self._context.rng.choice(others).id
+                    )
+                except ProconsulError as error:
+                    log.warning("failed to transfer leadership: %s", error)
+            await asyncio.sleep(REPEAT_S - CHECK_S)
