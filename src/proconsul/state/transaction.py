@@ -23,7 +23,7 @@ class Transaction:
 
     __slots__ = (
         "_undo", "checks_by_service", "index", "lock_delays", "preserve", "queries_by_session",
-        "raised_locally", "t", "touched", "trees",
+        "parent", "raised_locally", "t", "touched", "trees",
     )  # fmt: skip
 
     def __init__(self, tables: Tables, index: int, *, preserve: bool = False) -> None:
@@ -32,6 +32,8 @@ class Transaction:
         """The Raft index of the command, which becomes the rows' modify index."""
         self.preserve = preserve
         """True if rows keep the indexes that they bring along, as in a restore."""
+        self.parent: Transaction | None = None
+        """In the result of `for_peer`, the transaction of the local tables."""
         self.touched: set[Hashable] = set()
         self.lock_delays: list[tuple[Collection[str], int]] = []
         """Keys that lost their locks with a session, and for how many ns nobody may lock them."""
@@ -52,7 +54,7 @@ class Transaction:
         if (key := go_lower(peer)) not in self.t.imported:
             self.put(self.t.imported, key, Tables())
         part = Transaction(self.t.imported[key], self.index, preserve=self.preserve)
-        part._undo = self._undo
+        part.parent, part._undo = self, self._undo
         return part
 
     # -- tables that are dicts

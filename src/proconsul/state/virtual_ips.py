@@ -51,14 +51,17 @@ def _take_free(tx: Transaction) -> v.FreeVirtualIP:
     return free[True]
 
 
-def release(tx: Transaction, service: str, former_gateway: str | None = None) -> None:
+def release(
+    tx: Transaction, service: str, former_gateway: str | None = None, peer: str = ""
+) -> None:
     """Frees a service's address unless it has an instance, an entry or another terminating gateway.
 
     As in Consul, a sidecar without its service does not hold the address.
     """
+    names, tx = tx.t.service_names, tx.parent or tx
     t, key = tx.t, go_lower(service)
-    row = find(t, service)
-    if row is None or not t.has_current_rules or key in t.service_names:
+    row = t.virtual_ips.get((go_lower(peer), key))
+    if row is None or not t.has_current_rules or key in names:
         return
     if any((kind, key) in t.config_entries for kind in _KINDS):
         return
@@ -84,9 +87,9 @@ def with_tags(tx: Transaction, service: NodeService) -> NodeService:
     """Returns an instance with the virtual IPs of the services that it represents, and allocates these."""
     if tx.preserve:
         return service
-    tags = None
-    if (name := mesh_name(service)) and tx.t.has_current_rules:
-        tags = {v.TAG: ServiceAddress(allocate(tx, name), service.port)}
+    tags, local = None, tx.parent or tx  # imported services share the counter
+    if (name := mesh_name(service)) and local.t.has_current_rules:
+        tags = {v.TAG: ServiceAddress(allocate(local, name, service.peer_name or ""), service.port)}
     if service.kind == c.TERMINATING_GATEWAY and tx.t.has_flag(v.ENABLED_FOR_GATEWAYS):
         entry = tx.t.config_entries.get(entry_key(service.kind, service.service))
         if entry is not None:

@@ -207,6 +207,7 @@ def merged(service: NodeService, defaults: ServiceConfigResponse | None) -> Node
         expose=expose,
         access_logs=UNSET if logs == AccessLogs() else logs,
         upstreams=upstreams,
+        envoy_extensions=defaults.envoy_extensions or proxy.envoy_extensions,
     )
     if not service.is_gateway:
         settings = _transparent(proxy.transparent_proxy, defaults.transparent_proxy)

@@ -214,6 +214,8 @@ def _shown_target(
         name=name,
         round_trip_ms=target.neighbor.round_trip_ms if target.neighbor else UNSET,
     )
+    if target.peer:
+        return replace(shown, peer=target.peer, datacenter="", external=False, sni="", name="")
     if not request.partition:
         return shown
     layers = () if external_sni else filter(None, (entries.service(target.service), entries.proxy))

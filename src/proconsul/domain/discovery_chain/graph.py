@@ -53,16 +53,32 @@ class ChainTooLargeError(ChainError):
 class Target:
     """The instances of a service in one datacenter. `id` is Consul's name for it."""
 
-    __slots__ = ("datacenter", "id", "namespace", "neighbor", "partition", "service", "subset")
+    __slots__ = (
+        "datacenter",
+        "id",
+        "namespace",
+        "neighbor",
+        "partition",
+        "peer",
+        "service",
+        "subset",
+    )
 
     def __init__(
-        self, service: str, subset: str, namespace: str, datacenter: str, partition: str = ""
+        self,
+        service: str,
+        subset: str,
+        namespace: str,
+        datacenter: str,
+        partition: str = "",
+        peer: str = "",
     ) -> None:
         self.service, self.subset, self.partition = service, subset, partition
-        self.namespace, self.datacenter = namespace, datacenter
+        self.namespace, self.datacenter, self.peer = namespace, datacenter, peer
         self.neighbor: Neighbor | None = None
         """Only set if a `service-failover` entry has added the target."""
-        self.id = f"{_qualified(service, namespace, partition)}.{datacenter}"
+        place = f"external.{peer}" if peer else datacenter
+        self.id = f"{_qualified(service, namespace, partition)}.{place}"
         if subset:
             self.id = f"{subset}.{self.id}"
 
@@ -273,8 +289,9 @@ class Graph:
             self.spend(_EDGE_COST + len(target.id))
             if target.id in self._resolvers:
                 return self._resolvers[target.id]
-            self._record_protocol(target.service)
-            resolver = self._entries.resolver(target.service)
+            if not target.peer:  # local entries do not describe the service of a peer
+                self._record_protocol(target.service)
+            resolver = None if target.peer else self._entries.resolver(target.service)
             onward = None if resolver is None else _onward(target, resolver)
             if onward is None:
                 break
@@ -355,11 +372,12 @@ def _onward(target: Target, resolver: ServiceResolverConfigEntry) -> Target | No
 def _rewritten(target: Target, to: ServiceResolverRedirect) -> Target:
     """Returns the destination of a redirect or failover. For another service, the subset is cleared."""
     service = to.service or target.service
-    subset = target.subset if service == target.service else ""
+    subset = target.subset if service == target.service and not to.peer else ""
     return Target(
         service,
         to.service_subset or subset,
         to.namespace or target.namespace,
         to.datacenter or target.datacenter,
         target.partition,
+        to.peer or "",
     )

@@ -16,6 +16,7 @@ from proconsul.domain.levels import Level
 from proconsul.raft.core.membership import has_vote, voters
 from proconsul.raft.node import RaftNode
 from proconsul.runtime.scheduler import run_steps
+from proconsul.server.catalog import allocation
 from proconsul.server.context import ServerContext
 from proconsul.state import peerings
 from proconsul.state.portability import unshareable
@@ -49,6 +50,8 @@ async def admit(
         await context.barrier()  # for the writes that were proposed during the first check
         if not await _fits(context, server):
             return
+        if context.level() is Level.CONSUL_1_16:
+            await allocation.enable(context)
         if store.config_entries.had_later_kinds() or store.metadata.last_write():
             # The last snapshot may have what was deleted since, and Consul skips our own log entries.
             await raft.snapshot(keep_trailing=False)

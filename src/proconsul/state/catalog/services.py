@@ -158,7 +158,7 @@ def delete_services(tx: Transaction, node: str, service_ids: Iterable[str]) -> N
         affected[row.service, row.kind] = None
         if t.has_current_rules:
             tx.raise_to(NODES, tx.index)
-            virtual_ips.release(tx, row.service)
+        virtual_ips.release(tx, row.service, peer=row.peer_name or "")
         gateways.service_deleted(tx, row)
     for name, kind in affected:
         tx.bump(CHECKS)
