@@ -22,8 +22,8 @@ class Transaction:
     """One command's changes. Read the rows from `t`, and change them only with these methods."""
 
     __slots__ = (
-        "_undo", "checks_by_service", "index", "lock_delays", "preserve", "queries_by_session",
-        "parent", "raised_locally", "t", "touched", "trees",
+        "_undo", "checks_by_service", "index", "lock_delays", "parent", "preserve", "queries_by_session",
+        "raised_locally", "t", "touched", "trees",
     )  # fmt: skip
 
     def __init__(self, tables: Tables, index: int, *, preserve: bool = False) -> None:

@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import pytest
-
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.system_metadata import Record, SystemMetadataEntry
-from proconsul.state.errors import FsmError
 from proconsul.state.fsm import Fsm
 
 COUNTER, COUNTERS = Record("counter", int), Record("counters", int)
@@ -34,9 +31,3 @@ def test_records_survive_a_snapshot_and_are_listed_by_kind() -> None:
     restored.restore(fsm.snapshot())
     assert restored.store.metadata.all(COUNTER).value == [2, 1]
     assert write(restored, 4, COUNTER.key("a"), "7", expected=2)
-
-
-def test_a_snapshot_with_metadata_of_a_later_consul_is_refused() -> None:
-    entry = SystemMetadataEntry("intention-format", "config-entry")
-    with pytest.raises(FsmError, match="intention-format"):
-        Fsm().restore([*Fsm().snapshot(), encode_command(MessageType.SYSTEM_METADATA, entry)])

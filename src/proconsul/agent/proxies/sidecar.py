@@ -11,13 +11,17 @@ from proconsul.agent.proxies.upstreams import Upstreams
 from proconsul.domain.catalog import TRANSPARENT, NodeService, Upstream
 from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.listeners import Bind
+from proconsul.envoy.rbac import access_of
 from proconsul.envoy.registrations import ANY_ADDRESS
 from proconsul.envoy.settings import Settings
 from proconsul.envoy.sidecar import PUBLIC_LISTENER, SidecarSnapshot
 from proconsul.util.address import is_ip
 from proconsul.util.steps import Steps
+from proconsul.util.unsupported import ENVOY_EXTENSIONS
 
 LOOPBACK = "127.0.0.1"
+_AUTHORIZING = frozenset({"builtin/ext-authz", "builtin/lua", "builtin/wasm"})
+"""These Envoy extensions can reject calls, so leaving them out could widen access."""
 
 
 def sidecar_snapshot(
@@ -44,6 +48,13 @@ def sidecar_snapshot(
         outbound, interception = yield from collect_transparent(sidecar, collector, inputs)
     if leaf is None or access is None or protocol is None:
         return None
+    for extension in proxy.envoy_extensions or ():
+        inputs.leave_out(f"the extension {extension.name}", ENVOY_EXTENSIONS)
+        if extension.required or extension.name in _AUTHORIZING:
+            inputs.leave_out(
+                "inbound calls", f"they are denied without the extension {extension.name}"
+            )
+            access = access_of((), default_allows=False)
     host = settings.text("bind_address") or (
         sidecar.address if sidecar.address and is_ip(sidecar.address) else ANY_ADDRESS
     )

@@ -60,6 +60,7 @@ class Target:
         "neighbor",
         "partition",
         "peer",
+        "peer",
         "service",
         "subset",
     )

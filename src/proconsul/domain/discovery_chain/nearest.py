@@ -59,7 +59,7 @@ def add_nearest(graph: Graph, request: CompileRequest, entries: ChainEntries) ->
 
 
 def _follows_ranking(target: Target, entries: ChainEntries) -> bool:
-    if not fails_over(target.service, entries):
+    if target.peer or not fails_over(target.service, entries):
         return False
     resolver = entries.resolver(target.service) or NO_RESOLVER
     defaults = entries.service(target.service)

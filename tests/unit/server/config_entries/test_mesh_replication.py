@@ -56,7 +56,7 @@ def test_entries_of_a_later_consul_are_an_error_and_the_others_are_copied() -> N
     body = encode(3) + b"".join(encode(row["Kind"]) + encode(row) for row in rows) + encode({})
     listed = IndexedGenericConfigEntries.from_wire(bytes(raw_bytes(body)))
     with pytest.raises(
-        StateError, match=r"tcp-route/a: unknown kind.*web: unknown field Failover.\*.Targets"
+        StateError, match=r"tcp-route/a: unknown kind.*web: unknown field Failover.Targets.Peer"
     ):
         commit(ConfigEntryReplica(server), listed)
     assert [request.entry.name for _, request in server.applied] == ["web", "global"]
