@@ -75,10 +75,10 @@ class Running:
         clock_id = ~self.pid << 3 | 2  # as clock_getcpuclockid(3) computes it on Linux
         return time.clock_gettime(clock_id)
 
-    def memory_mib(self) -> float:
-        """Returns its resident memory."""
+    def memory_mib(self, field: str = "VmRSS") -> float:
+        """Returns its resident memory, or another field of proc_pid_status(5)."""
         status = Path(f"/proc/{self.pid}/status").read_text()
-        return int(status.split("VmRSS:")[1].split()[0]) / 1024
+        return int(status.split(f"{field}:")[1].split()[0]) / 1024
 
 
 Load = Callable[[str, Running], float]

@@ -30,6 +30,7 @@ class Datacenter:
 
     servers: Quorum
     client: beside.Running
+    client_config: dict[str, object]
 
     @property
     def agents(self) -> tuple[beside.Running, ...]:
@@ -62,7 +63,7 @@ def datacenter(program: beside.Program, network: str) -> Iterator[Datacenter]:
         role = {**secured(authority.client("dc1")), "acl": beside.ACL["acl"] | {"tokens": tokens}}
         client = stack.enter_context(beside.agent(program, f"{network}.4", role | joining))
         beside.until(f"the client of {program.name} joins", lambda: beside.leads(client.host))
-        yield Datacenter(servers, client)
+        yield Datacenter(servers, client, role | joining)
 
 
 def check(service: int, instance: int, output: str = "") -> dict[str, object]:

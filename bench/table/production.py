@@ -53,6 +53,8 @@ class Load:
     goal: float
     run: Callable[[Datacenter, int], float]
     """Loads the datacenter for so many seconds, and returns the rate."""
+    cold_work: str = ""
+    """If set, the first second of the load is a row of its own."""
 
 
 def _at_client(script: str, connections: int, agents: Datacenter, seconds: int) -> float:
@@ -85,10 +87,10 @@ _STALE_HEALTH = RANDOM_READS % (SERVICES, "/v1/health/service/s%d?passing&stale"
 _KEY = RANDOM_READS % (KEYS, "/v1/kv/k%d")
 _CONSISTENT_KEY = RANDOM_READS % (KEYS, "/v1/kv/k%d?consistent")
 LOADS = (
-    Load("DNS (from views), 16 in flight", 5, _dns),
+    Load("DNS (from views), 16 in flight", 5, _dns, "DNS, first second"),
     Load("health, `passing` and `stale` (from views)", 5, partial(_at_client, _STALE_HEALTH, 32)),
     Load("health (revalidated)", 2, partial(_at_client, _HEALTH, 32)),
-    Load("KV GET (revalidated)", 1, partial(_at_client, _KEY, 32)),
+    Load("KV GET (revalidated)", 1, partial(_at_client, _KEY, 32), "KV GET, first second"),
     Load("KV GET (revalidated), 1 connection", 0.7, partial(_at_client, _KEY, 1)),
     Load("KV GET at the leader, `consistent`", 1.2, partial(_at_leader, _CONSISTENT_KEY, 32)),
     Load("KV PUT, 1 connection", 1, partial(_at_client, RANDOM_WRITES, 1)),
@@ -107,8 +109,12 @@ def rows(options: argparse.Namespace) -> Iterator[Row]:
         turns = beside.turns(running, options.rounds)
         for load in LOADS:
             if re.search(options.only, load.work):
-                for agents in running.values():
+                cold = Row(f"{load.cold_work}, 1/s")
+                for name, agents in running.items():
+                    cold.add(name, load.run(agents, 1))
                     load.run(agents, options.warm_up)
+                if load.cold_work:
+                    yield cold
                 row = Row(f"{load.work}, 1/s", load.goal)
                 for name, agents in turns:
                     row.add(name, _rate(name, load, agents, options.seconds))

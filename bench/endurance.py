@@ -1,0 +1,171 @@
+"""Looks for leaks: an hour of mixed load, while services, tokens, connections and client agents come and go.
+
+    .venv/bin/python -m bench.endurance [--minutes 60]
+
+It prints the memory and the file descriptors of each agent, and fails if they still grow in the last third
+of the run, or if a request fails. The load has a fixed rate, so the machine need not be quiet.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import random
+import statistics
+import sys
+import time
+import uuid
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+import dnslib
+import uvloop
+from bench import beside, dns
+from bench.datacenter import APPLICATION, SERVICES, Datacenter, check, datacenter
+from bench.http_session import session
+
+PERIODS = 6
+SAMPLES = 20
+"""A period's figure is the median of so many samples."""
+GROWTH_MAX = 1.03
+"""From the last period but two to the last one."""
+FILES_SLACK = 5
+WATCHES = 100
+KEYS = 1000
+"""Few enough for the caches to fill in the first period."""
+
+Usage = tuple[float, float]
+"""Memory in MiB, and file descriptors."""
+
+
+async def read(agents: Datacenter) -> None:
+    """Reads a key and two services on a new connection, and asks DNS for a name that may not exist."""
+    host, service = agents.client.host, partial(random.randrange, SERVICES)
+    async with session(host, APPLICATION) as http:
+        await http.request("GET", f"/v1/kv/k{random.randrange(KEYS)}")
+        await http.request("GET", f"/v1/health/service/s{service()}")
+        await http.request("GET", f"/v1/health/service/s{service()}?passing&stale")
+    name = uuid.uuid4() if random.random() < 0.05 else f"s{service()}"
+    question = dnslib.DNSRecord.question(f"{name}.service.consul")
+    await asyncio.to_thread(question.send, host, dns.PORT, timeout=10)
+
+
+async def write(agents: Datacenter) -> None:
+    """Changes a key and a watched service."""
+    async with session(agents.client.host, beside.MASTER) as http:
+        await http.request("PUT", f"/v1/kv/k{random.randrange(KEYS)}", time.time())
+        await http.request("PUT", "/v1/txn", [check(random.randrange(WATCHES), 0, time.ctime())])
+
+
+async def watch(service: int, agents: Datacenter) -> None:
+    """Waits for the next change of a service."""
+    path = f"/v1/health/service/s{service}"
+    async with session(agents.client.host, APPLICATION) as http:
+        response = await http.request("GET", path)
+        await http.request("GET", f"{path}?index={response.index}&wait=30s")
+
+
+async def deploy(agents: Datacenter) -> None:
+    """Runs a service with a new name and its own token, abandons a watch of it, and removes both."""
+    name, host = f"job-{uuid.uuid4()}", agents.client.host
+    async with session(host, beside.MASTER) as operator:
+        identity = {"ServiceIdentities": [{"ServiceName": name}]}
+        token = json.loads((await operator.request("PUT", "/v1/acl/token", identity)).body)
+        await asyncio.sleep(1)  # Followers must know the token.
+        async with session(host, token["SecretID"]) as job:
+            service = {"Name": name, "Check": {"TTL": "1m", "Status": "passing"}}
+            await job.request("PUT", "/v1/agent/service/register", service)
+            path = f"/v1/health/service/{name}?stale"
+            response = await job.request("GET", path)
+            with suppress(TimeoutError):
+                await asyncio.wait_for(job.request("GET", f"{path}&index={response.index}"), 0.5)
+        await operator.request("PUT", f"/v1/agent/service/deregister/{name}")
+        await operator.request("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+
+
+async def crash(agents: Datacenter) -> None:
+    """Starts another client agent, and kills it while it has views."""
+    host = f"{agents.client.host}0"
+    config = agents.client_config | {"node_name": "visitor", "node_id": str(uuid.UUID(int=1))}
+    with beside.agent(beside.ours("ours", beside.ROOT), host, config):
+        await asyncio.to_thread(beside.until, "a client joins", partial(beside.leads, host))
+        async with session(host, APPLICATION) as http:
+            for service in random.sample(range(SERVICES), 20) * 3:
+                await http.request("GET", f"/v1/health/service/s{service}?stale")
+
+
+Action = Callable[[Datacenter], Awaitable[None]]
+ACTIONS: list[tuple[str, Action, float]] = [
+    ("reads", read, 0.1),
+    ("writes", write, 0.5),
+    *[("deployments", deploy, 2.0)] * 2,
+    ("crashes", crash, 120.0),
+    *(("watches", partial(watch, service), 1.0) for service in range(WATCHES)),
+]
+"""Each is repeated with this interval in seconds."""
+
+
+def usage(agent: beside.Running) -> Usage:
+    """Counts anonymous memory only, because the kernel can drop the mapped pages of the Raft log."""
+    return agent.memory_mib("RssAnon"), len([*Path(f"/proc/{agent.pid}/fd").iterdir()])
+
+
+async def run(agents: Datacenter, seconds: float, counts: Counter[str]) -> list[list[Usage]]:
+    """Returns the usage of each agent in each period, and prints it. Counts the actions and failures."""
+
+    async def repeat(name: str, action: Action, interval_s: float) -> None:
+        while True:
+            due = time.monotonic() + interval_s
+            try:
+                await asyncio.wait_for(action(agents), 2 * beside.START_S)
+                counts[name] += 1
+            except OSError as error:
+                counts["failures"] += 1
+                print(f"{time.ctime()}: {name}: {error!r}", file=sys.stderr)
+            await asyncio.sleep(due - time.monotonic())
+
+    periods = []
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(repeat(*action)) for action in ACTIONS]
+        for period in range(1, PERIODS + 1):
+            periods.append(await _median_usage(agents, seconds / PERIODS))
+            cells = " | ".join(f"{mib:.1f} MiB, {files:.0f}" for mib, files in periods[-1])
+            print(f"| {period * seconds / PERIODS / 60:g} | {cells} |", flush=True)
+        for task in tasks:
+            task.cancel()
+    return periods
+
+
+async def _median_usage(agents: Datacenter, seconds: float) -> list[Usage]:
+    samples: dict[beside.Running, list[Usage]] = {agent: [] for agent in agents.agents}
+    for _ in range(SAMPLES):
+        await asyncio.sleep(seconds / SAMPLES)
+        for agent, taken in samples.items():
+            taken.append(usage(agent))
+    columns = (zip(*taken, strict=True) for taken in samples.values())
+    return [(statistics.median(mib), statistics.median(files)) for mib, files in columns]
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--minutes", type=float, default=60)
+    parser.add_argument("--network", default="127.59.1", help="the agents are at its .1 and so on")
+    options = parser.parse_args()
+    counts = Counter(failures=0)
+    with datacenter(beside.ours("ours", beside.ROOT), options.network) as agents:
+        print("| Until minute | Server 1 | Server 2 | Server 3 | Client |\n|---|---|---|---|---|")
+        periods = uvloop.run(run(agents, options.minutes * 60, counts))
+    print(", ".join(f"{count:,} {name}" for name, count in counts.most_common()))
+    for (mib, files), (last_mib, last_files) in zip(periods[-3], periods[-1], strict=True):
+        if last_mib > mib * GROWTH_MAX or last_files > files + FILES_SLACK:
+            raise SystemExit("endurance: an agent still grows")
+    if counts["failures"]:
+        raise SystemExit("endurance: requests failed")
+
+
+if __name__ == "__main__":
+    main()
