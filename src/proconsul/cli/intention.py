@@ -50,14 +50,16 @@ class Finder:
         if self._all is None:
             self._all = self._client.get(_PATH) or []
         for row in self._all:
-            if (_part(row, "Source"), _part(row, "Destination")) == wanted:
+            if (_part(row, "Source"), _part(row, "Destination")) == wanted and not row.get(
+                "SourcePeer"
+            ):
                 return row
         return None
 
-    def id(self, args: list[str]) -> str:
-        """Returns the only argument, or the id of the intention between the two services."""
+    def locate(self, args: list[str]) -> tuple[str, dict[str, str]]:
+        """Returns the path and query of the intention with this ID, or between these two services."""
         if len(args) == 1:
-            return args[0]
+            return f"{_PATH}/{args[0]}", {}
         if len(args) != 2:
             raise CommandError("Error: command requires exactly 1 or 2 arguments")
         with error_prefix("Error"):
@@ -67,7 +69,17 @@ class Finder:
             raise CommandError(
                 f"Error: Intention with source {source} and destination {to} not found."
             )
-        return str(found["ID"])
+        return _location(found)
+
+
+def _location(row: dict[str, Any]) -> tuple[str, dict[str, str]]:
+    """Servers of Consul 1.9 and later have intentions without an ID."""
+    if row.get("ID"):
+        return f"{_PATH}/{row['ID']}", {}
+    return f"{_PATH}/exact", {
+        "source": _part(row, "Source"),
+        "destination": _part(row, "Destination"),
+    }
 
 
 def _create(parsed: Parsed) -> int:
@@ -126,15 +138,16 @@ def _replaced(client: Client, finder: Finder, row: dict[str, Any]) -> bool:
     if old is None:
         return False
     with error_prefix(f"Error replacing intention with source {source} and destination {to}"):
-        client.put_json(f"{_PATH}/{old['ID']}", row)
+        path, query = _location(old)
+        client.put_json(path, row, query)
     return True
 
 
 def _get(parsed: Parsed) -> int:
     client = connect(parsed)
-    intention_id = Finder(client).id(parsed.args)
+    location = Finder(client).locate(parsed.args)
     try:
-        row = client.get(f"{_PATH}/{intention_id}")
+        row = client.get(*location)
     except ApiError as error:
         code = f"Unexpected response code: {error.status} ("
         text = str(error)
@@ -147,12 +160,12 @@ def _get(parsed: Parsed) -> int:
         ["Source:", _part(row, "Source")],
         ["Destination:", _part(row, "Destination")],
         ["Action:", _action(row)],
-        ["ID:", row["ID"]],
+        ["ID:", row.get("ID", "")],
     ]
-    if row["Description"]:
+    if row.get("Description"):
         rows.append(["Description:", row["Description"]])
-    rows += [[f"Meta[{key}]:", value] for key, value in sorted((row["Meta"] or {}).items())]
-    if not row["CreatedAt"].startswith("0001-"):  # sources of entries have no time
+    rows += [[f"Meta[{key}]:", value] for key, value in sorted((row.get("Meta") or {}).items())]
+    if not row.get("CreatedAt", "0001-").startswith("0001-"):  # sources of entries have no time
         rows.append(["Created At:", _local(row["CreatedAt"])])
     out(columnize(rows))
     return 0
@@ -211,9 +224,9 @@ def _check(parsed: Parsed) -> int:
 
 def _delete(parsed: Parsed) -> int:
     client = connect(parsed)
-    intention_id = Finder(client).id(parsed.args)
+    location = Finder(client).locate(parsed.args)
     with error_prefix("Error reading the intention"):
-        client.delete(f"{_PATH}/{intention_id}")
+        client.delete(*location)
     out("Intention deleted.")
     return 0
 

@@ -61,6 +61,11 @@ def may_vote(server: ServerMeta) -> bool:
     return not server.is_enterprise and support_of(server.build) is not Support.REFUSED
 
 
+def needs_intention_entries(server: ServerMeta) -> bool:
+    """Returns True for the versions of Consul that keep all intentions in config entries."""
+    return not server.is_proconsul and level_of(server) >= Level.CONSUL_1_9
+
+
 def explain_no_vote(server: ServerMeta) -> str:
     """Returns the log message about a server that may not vote."""
     edition = "Consul Enterprise" if server.is_enterprise else "Consul"

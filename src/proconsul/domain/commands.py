@@ -16,6 +16,7 @@ from proconsul.domain.catalog import DeregisterRequest, RegisterRequest
 from proconsul.domain.config_entries.kinds import (
     DELETE,
     ENTRY_TYPES,
+    ConfigEntry,
     ProxyConfigEntry,
     ServiceSplitterConfigEntry,
 )
@@ -77,7 +78,7 @@ def check_command(type_: MessageType, body: bytes) -> None:
     request_type = COMMAND_TYPES[type_]
     if request_type is ConfigEntryRequest:
         op, kind, body = open_request(body)
-        request: Any = decode(body, ENTRY_TYPES[kind])
+        request: Any = decode(body, ENTRY_TYPES.get(kind, ConfigEntry))
         if op != DELETE:
             _refuse_nul(request.name, *(name for _, name in request.linked_names()))
             if request.kind != kind:
@@ -101,6 +102,8 @@ def _check_for_consul(request: object) -> None:
                 _refuse_nul(service.id, service.service)
         case DeregisterRequest():
             _refuse_peer(request)
+        case IntentionRequest(op="delete-all"):
+            pass
         case TxnRequest(ops=ops):
             for op in ops or ():
                 _check_operation(op)

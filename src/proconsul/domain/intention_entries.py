@@ -7,7 +7,7 @@ get both as `Intention`.
 from __future__ import annotations
 
 import uuid
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -16,7 +16,12 @@ from proconsul.domain import intention as ixn
 from proconsul.domain.base import is_nil
 from proconsul.domain.config_entries.kinds import ServiceIntentionsConfigEntry, SourceIntention
 from proconsul.domain.intention import Intention
-from proconsul.domain.intention_permissions import EVERY_REQUEST, IntentionJWTRequirement
+from proconsul.domain.intention_permissions import (
+    EVERY_REQUEST,
+    IntentionJWTRequirement,
+    IntentionPermission,
+    provider_names,
+)
 from proconsul.util.gocase import go_lower
 
 _ID_NAMESPACE = uuid.UUID("5f0c1e52-7b0d-4c56-9a53-1d6f3b8e2a47")
@@ -70,8 +75,8 @@ def intentions_of(entry: ServiceIntentionsConfigEntry) -> list[Intention]:
 
 
 def source_of(intention: Intention) -> SourceIntention:
-    """Returns an intention as a source for the entry of its destination."""
-    return SourceIntention(
+    """Returns an intention as a source for the entry of its destination. With an ID, it keeps its times."""
+    source = SourceIntention(
         name=intention.source_name,
         namespace=intention.source_namespace,
         action=intention.action,
@@ -79,7 +84,11 @@ def source_of(intention: Intention) -> SourceIntention:
         type=intention.source_type,
         description=intention.description,
         legacy_meta=intention.meta,
+        legacy_id=intention.id,
+        raw_legacy_create_time=intention.raw_created_at,
+        raw_legacy_update_time=intention.raw_updated_at,
     )
+    return source if intention.id else source.without_id()
 
 
 def merged(rows: Iterable[Intention], sources: list[Intention]) -> list[Intention]:
@@ -108,3 +117,68 @@ def as_rows(
         replace(row, permissions=UNSET, jwt=UNSET) if row.action == ixn.DENY else row
         for row in {row.sides: row for row in ordered}.values()
     ]
+
+
+def as_entries(
+    rows: Iterable[Intention], entries: Iterable[ServiceIntentionsConfigEntry]
+) -> Iterator[ServiceIntentionsConfigEntry]:
+    """Yields both forms as entries that allow no further call, sorted by name.
+
+    Spellings of a destination that differ only in case share one entry. It takes only the denials of the
+    other spellings.
+    """
+    stored = {go_lower(entry.name): entry for entry in entries}
+    groups: dict[str, list[Intention]] = {name: [] for name in stored}
+    for row in sorted(rows, key=lambda row: (-row.precedence, row.source_name)):
+        if {row.source_namespace, row.destination_namespace} <= {
+            ixn.DEFAULT_NAMESPACE,
+            ixn.WILDCARD,
+        }:
+            groups.setdefault(go_lower(row.destination_name), []).append(row)
+    for key, group in sorted(groups.items()):
+        entry = stored.get(key) or ServiceIntentionsConfigEntry(
+            name=max(row.destination_name for row in group),
+            create_index=min(row.create_index for row in group),
+            modify_index=max(row.modify_index for row in group),
+        )
+        sources = list(entry.sources or ())
+        taken = {go_lower(source.name) for source in sources if source.is_local}
+        for row in group:
+            # Without its wildcard namespace, `web => */*` would outrank `* => *`.
+            is_outranked = row.destination_namespace == ixn.WILDCARD and ixn.WILDCARD in taken
+            is_misspelled = row.destination_name != entry.name and row.action == ixn.ALLOW
+            if not (is_outranked or is_misspelled or go_lower(row.source_name) in taken):
+                taken.add(go_lower(row.source_name))
+                sources.append(replace(source_of(row), namespace=""))
+        yield entry.with_sources(sources) if group else entry
+
+
+def has_later_matchers(permissions: Iterable[IntentionPermission]) -> bool:
+    """Returns True for `Contains` and `IgnoreCase`, which Consul 1.16 would silently drop."""
+    headers = (header for rule in permissions if rule.http for header in rule.http.header or ())
+    return any(header.contains or header.ignore_case for header in headers)
+
+
+def for_consul(entry: ServiceIntentionsConfigEntry) -> ServiceIntentionsConfigEntry:
+    """Returns the entry with denials in place of the sources that Consul 1.16 would misread."""
+    sources = [
+        _denied(source) if has_later_matchers(source.permissions or ()) else source
+        for source in entry.sources or ()
+    ]
+    return replace(entry, sources=sources or entry.sources)
+
+
+def without_conditions(entry: ServiceIntentionsConfigEntry) -> ServiceIntentionsConfigEntry:
+    """Returns the entry with denials in place of the sources that need HTTP or a JWT provider."""
+    if provider_names(entry.jwt):
+        return denying_all(entry)
+    return replace(entry, sources=[_denied(s) if s.permissions else s for s in entry.sources or ()])
+
+
+def denying_all(entry: ServiceIntentionsConfigEntry) -> ServiceIntentionsConfigEntry:
+    """Returns the entry with denials in place of all sources."""
+    return replace(entry, sources=list(map(_denied, entry.sources or ())), jwt=None)
+
+
+def _denied(source: SourceIntention) -> SourceIntention:
+    return replace(source, action=ixn.DENY, permissions=None)

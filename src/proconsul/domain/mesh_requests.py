@@ -69,11 +69,26 @@ class IntentionQueryCheck(GoStruct, frozen=True, gc=False):
     source_type: str = ""
 
 
+class IntentionQueryExact(GoStruct, frozen=True, gc=False):
+    """Names one intention by its two services."""
+
+    source_namespace: str = field(default="", name="SourceNS")
+    source_name: str = ""
+    destination_namespace: str = field(default="", name="DestinationNS")
+    destination_name: str = ""
+    source_partition: str = ""
+    destination_partition: str = ""
+    source_peer: str = ""
+    source_sameness_group: str = ""
+
+
 class IntentionQueryRequest(QueryOptions, frozen=True, gc=False):
     datacenter: str = ""
     intention_id: str = ""
     match: IntentionQueryMatch | None = None
     check: IntentionQueryCheck | None = None
+    exact: IntentionQueryExact | UnsetType | None = UNSET
+    """Consul 1.9 and later always send this field, and our agents never do."""
 
 
 class DiscoveryChainRequest(QueryOptions, frozen=True, gc=False):

@@ -63,6 +63,8 @@ class DCSpecificRequest(QueryOptions, frozen=True, gc=False):
     source: QuerySource = QuerySource()
     stored_intentions: bool | UnsetType = UNSET
     """Asks `Intention.List` for rows and entries separately, for replication. Consul ignores it."""
+    legacy: bool | UnsetType = UNSET
+    """Asks `Intention.List` for rows only. Consul's secondaries migrate once there are none."""
     kinds: list[str] | UnsetType | None = UNSET
     """`ConfigEntry.ListAll` of Consul 1.9 and later returns newer kinds only if they are named here."""
     peer_name: str | UnsetType = UNSET

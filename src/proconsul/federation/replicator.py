@@ -38,6 +38,7 @@ TOKEN_RULES = (
 )
 """The permissions that the replication token needs in the primary."""
 CANNOT_STORE = "cannot store"
+CANNOT_APPLY = "cannot apply"
 FOREIGN_PRIMARY = "another cluster answers as the primary datacenter"
 """Parts of errors that reports carry as strings, and that `remedy_for` recognises."""
 
@@ -49,6 +50,10 @@ class ForeignPrimaryError(ProconsulError):
         super().__init__(
             f"{FOREIGN_PRIMARY} {datacenter}: {reason}; this datacenter keeps its data"
         )
+
+
+class IncompleteCopyError(ProconsulError):
+    """All rows were copied, but some lack their effect. This is reported, and does not delay later changes."""
 
 
 class ReplicationSource(NamedTuple):
@@ -137,7 +142,7 @@ def remedy_for(reason: str) -> str:
             "restore the primary from a snapshot, or run `proconsul federation follow-primary` in this "
             "datacenter to replace its data with the new primary's"
         )
-    if CANNOT_STORE in reason:
+    if CANNOT_STORE in reason or CANNOT_APPLY in reason:
         return (
             "correct these rows in the primary, or run the primary's version of Consul in this datacenter "
             "if they need it"
@@ -232,7 +237,12 @@ class Replicator:
         index, rows = fetched
         status.primary_index = index
         progress = RoundProgress(status, self._apply_limiter, self._log)
-        await replica.commit(rows, status.remote_index, progress)
+        try:
+            await replica.commit(rows, status.remote_index, progress)
+        except IncompleteCopyError as error:
+            self._failed(error)
+            status.remote_index = status.committed_index = index
+            return
         status.remote_index = status.committed_index = index
         self._succeeded()
 

@@ -19,6 +19,7 @@ from proconsul.server.config_entries.ranking import datacenter_ranking
 from proconsul.server.enrolment.endpoints import enrolment
 from proconsul.server.federation_states.endpoints import federation_states
 from proconsul.server.intentions.endpoints import intentions
+from proconsul.server.intentions.migration import intention_migration
 from proconsul.server.kv.endpoints import key_value_store
 from proconsul.server.operator.endpoints import operator
 from proconsul.server.promotion.endpoints import Promotions, promotion
@@ -45,6 +46,7 @@ def subsystems(server: Server) -> list[Subsystem]:
         certificate_authority(context, server.tls),
         agent_ca(context, server.raft, network, server.tls),
         enrolment(context, server.lan, network.router, server.tls),
+        intention_migration(context, network.router),
         config_entries(context),
         datacenter_ranking(context, network.router, network.connections.ping),
         intentions(context),

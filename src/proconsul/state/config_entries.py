@@ -12,7 +12,12 @@ from typing import TypeVar, cast
 from msgspec.structs import replace
 
 from proconsul.domain.config_entries import kinds as c
-from proconsul.domain.config_entries.messages import open_request, snapshot_record
+from proconsul.domain.config_entries.messages import (
+    IndexedGenericConfigEntries,
+    open_request,
+    snapshot_record,
+)
+from proconsul.domain.config_entries.opaque import OPAQUE_KINDS, lacking_fields, opaque
 from proconsul.domain.intention_mutation import written_over
 from proconsul.domain.messages import MessageType
 from proconsul.domain.unknown_fields import Unknown, decode_whole, encode_whole
@@ -164,6 +169,19 @@ class ConfigEntryQueries:
         rows = self._tables().config_entries
         keys = sorted(key for key in rows if key[0] in kinds)
         return self._result(kind, [rows[key] for key in keys])
+
+    def replicated(self) -> IndexedGenericConfigEntries:
+        """Returns the entries of all kinds but intentions, with the kinds and fields that we only store."""
+        t, entries = self._tables(), self.all().value
+        kept_entries = map(open_request, t.kept.get(_RECORD, {}).values())
+        lacking = [
+            opaque(kind, struct, []) for _, kind, struct in kept_entries if kind in OPAQUE_KINDS
+        ]
+        for entry in entries:
+            unknown = t.unknown.get((_RECORD, entry_key(entry.KIND, entry.name)))
+            if unknown and (fields := lacking_fields(unknown)):
+                lacking.append(opaque(entry.KIND, encode_whole(entry, unknown), fields))
+        return IndexedGenericConfigEntries(entries=tuple(entries), opaque=tuple(lacking))
 
     def get(self, kind: str, name: str) -> QueryResult[c.ConfigEntry | None]:
         """Returns one entry. The case of letters in its name does not matter."""

@@ -1,6 +1,6 @@
 """Whether `service-intentions` fit to the other entries: they need their protocols and JWT providers.
 
-The state machine of Consul 1.9 and later checks this, so ours does once the intentions are migrated. Before
+The state machine of Consul 1.9 and later checks this, so ours does once it follows their rules. Before
 that only the leader does, because Consul 1.8 may still replay the log without these entries (ADR 14).
 """
 
@@ -30,7 +30,7 @@ _UNRELATED = (
 
 def check(tables: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) -> None:
     """Raises `StateError` if the entry of any kind (None: its deletion) must be refused."""
-    if not tables.intentions_migrated:
+    if not (tables.intentions_migrated or tables.has_current_rules):
         return
 
     def lookup(wanted: str, of: str) -> c.ConfigEntry | None:

@@ -19,12 +19,12 @@ from proconsul.domain.decoding import decode_large
 from proconsul.domain.intention import Intention, Ranked
 from proconsul.domain.intention_entries import intention_of, intentions_of, merged
 from proconsul.domain.intention_mutation import mutated
-from proconsul.domain.system_metadata import SystemMetadataEntry
+from proconsul.domain.mesh_requests import IntentionMatchEntry, IntentionQueryExact
 from proconsul.domain.unknown_fields import Unknown, decode_whole
-from proconsul.state import config_entries
+from proconsul.state import config_entries, intention_migration
 from proconsul.state.errors import StateError
 from proconsul.state.keys import require_uuid, uuid_key
-from proconsul.state.table import INTENTIONS, METADATA
+from proconsul.state.table import INTENTIONS
 from proconsul.state.tables import CONFIG_ENTRIES, INTENTION_ENTRIES, Tables, entry_key
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
@@ -39,23 +39,16 @@ _INDEXES = (INTENTIONS.index, INTENTION_ENTRIES)
 def apply(tx: Transaction, body: bytes) -> None:
     """Applies a command for intentions. Raises `StateError` if it is for the other form."""
     request = decode_large(body, ixn.IntentionRequest)
+    if request.mutation or request.op == ixn.DELETE_ALL:
+        intention_migration.catch_up(tx)
     if request.op == ixn.DELETE_ALL and not request.mutation:
-        _end_migration(tx)
+        intention_migration.finish(tx)
     elif bool(request.mutation) != tx.t.intentions_migrated:
         raise StateError("the intentions were being migrated to config entries: try again")
     elif request.mutation:
         _mutate(tx, request.op, request.mutation)
     else:
         change_row(tx, body)
-
-
-def _end_migration(tx: Transaction) -> None:
-    for key in list(INTENTIONS.rows(tx.t)):
-        INTENTIONS.delete(tx, key)
-    for index in (INTENTIONS.index, CONFIG_ENTRIES):
-        tx.bump(index)
-        tx.touch(index)
-    METADATA.put(tx, SystemMetadataEntry(ixn.FORMAT_KEY, ixn.FORMAT_ENTRIES))
 
 
 def _mutate(tx: Transaction, op: str, mutation: ixn.IntentionMutation) -> None:
@@ -122,7 +115,7 @@ class IntentionQueries:
     def __init__(self, tables: Callable[[], Tables], watches: WatchRegistry) -> None:
         self._tables, self._watches = tables, watches
         self._ranked, self._ranked_version = Ranked(), (-1, 0)
-        self._sources: dict[tuple[int, str, int], list[Intention]] = {}
+        self._sources: dict[tuple[int, bool, str, int], list[Intention]] = {}
         """The converted sources of each entry, by the state's generation and the entry's name and index."""
 
     @property
@@ -138,16 +131,15 @@ class IntentionQueries:
         if self._ranked_version == version:
             return result
         rows, entries = self.stored().value
+        is_migrated = self.is_migrated  # the migration adds sources without a new index
         converted, sources = {}, []
         for entry in entries:
-            key = (generation, entry.name, entry.modify_index)
+            key = (generation, is_migrated, entry.name, entry.modify_index)
             converted[key] = self._sources.get(key) or intentions_of(entry)
             sources += converted[key]
             yield
         self._sources = converted
-        self._ranked = Ranked(
-            merged(rows, sources) if sources else rows, is_migrated=self.is_migrated
-        )
+        self._ranked = Ranked(merged(rows, sources) if sources else rows, is_migrated=is_migrated)
         self._ranked_version = version
         return result._replace(value=self._ranked)
 
@@ -181,6 +173,17 @@ class IntentionQueries:
             return result
         index, ranked, watch = yield from self.all()
         return QueryResult(index, ranked.by_id.get(uuid_key(intention_id)), watch)
+
+    def find_exact(self, names: IntentionQueryExact) -> Steps[QueryResult[Intention | None]]:
+        """Returns the intention between two services. Those from cluster peers are never found."""
+        index, ranked, watch = yield from self.all()
+        to = IntentionMatchEntry(ixn.DEFAULT_NAMESPACE, names.destination_name)
+        found = (
+            row
+            for row in ranked.matching(ixn.MATCH_DESTINATION, to)
+            if (row.source_name, row.destination_name) == (names.source_name, to.name)
+        )
+        return QueryResult(index, None if names.source_peer else next(found, None), watch)
 
     def get(self, intention_id: str) -> QueryResult[Intention | None]:
         """Returns one row by its ID. The case of letters does not matter."""

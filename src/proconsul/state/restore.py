@@ -40,6 +40,7 @@ from proconsul.state.catalog import nodes
 from proconsul.state.catalog.indexes import from_snapshot
 from proconsul.state.chunking import ChunkAssembler
 from proconsul.state.errors import FsmError, StateError
+from proconsul.state.intention_migration import original_record
 from proconsul.state.snapshot import IndexEntry, SnapshotHeader
 from proconsul.state.table import TABLES, TOKENS
 from proconsul.state.tables import (
@@ -81,13 +82,14 @@ def _load(batches: Iterator[list[bytes]]) -> tuple[Tables, ChunkAssembler]:
     for records in batches:
         tx = Transaction(tables, index, preserve=True)
         _keys(tx, [record for record in records if record[0] == MessageType.KVS])
-        for record in records:
+        others = (record for record in records if record[0] != MessageType.KVS)
+        for record in filter(None, map(original_record, others)):
             if record[0] == MessageType.CONFIG_ENTRY:
                 entries.append(record)  # their effect depends on the system metadata, which follows
             elif record[0] == MessageType.INDEX:
                 row = decode_large(memoryview(cut_deep_values(record))[1:], IndexEntry)
                 indexes[go_lower(row.key)] = row.value
-            elif record[0] != MessageType.KVS:
+            else:
                 _restore(tx, chunker, record[0], memoryview(cut_deep_values(record))[1:])
     for record in entries:
         tx = Transaction(tables, index, preserve=True)

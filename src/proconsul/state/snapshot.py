@@ -23,6 +23,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.state import config_entries, kept, table
 from proconsul.state.catalog.indexes import for_current_snapshot
 from proconsul.state.chunking import ChunkAssembler
+from proconsul.state.intention_migration import adapt_records
 from proconsul.state.read_snapshots import ReadSnapshot
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import NodeRows, Tables
@@ -48,7 +49,7 @@ class SnapshotHeader(GoStruct, frozen=True, gc=False):
 
 def dump(tables: Tables, indexes: dict[str, int], chunker: ChunkAssembler) -> Iterator[bytes]:
     """The snapshot in chunks of about 64 KiB; later writes do not show in it."""
-    records = _records(tables, indexes, chunker)
+    records = adapt_records(tables, _records(tables, indexes, chunker))
     return _chunks(encode(SnapshotHeader(max(tables.index.values(), default=0))), records)
 
 

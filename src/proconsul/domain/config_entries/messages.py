@@ -35,13 +35,13 @@ from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.destination import DestinationConfig
 from proconsul.domain.config_entries.entry import ConfigEntryError
 from proconsul.domain.config_entries.forms import make
+from proconsul.domain.config_entries.opaque import OpaqueEntry, lacking_fields, opaque
 from proconsul.domain.decoding import (
     decode_large,
 )
-from proconsul.domain.later_use import unsupported_fields_in
 from proconsul.domain.mesh_requests import PeeredServiceName, ServiceId
 from proconsul.domain.options import QueryMeta
-from proconsul.domain.unknown_fields import decode_whole, used_paths
+from proconsul.domain.unknown_fields import decode_whole
 from proconsul.util.errors import WireError
 from proconsul.wire import msgpack
 from proconsul.wire.msgpack_depth import count_values, cut_deep_values
@@ -51,7 +51,7 @@ _MAPS = frozenset(bytes((first,)) for first in (*range(0x80, 0x90), 0xDE, 0xDF))
 
 def pack(entry: c.ConfigEntry) -> Raw:
     """Encodes an entry as Go's codec writes the interface."""
-    return _interface(entry.KIND, encode(entry))
+    return _interface(entry.KIND, entry.struct if isinstance(entry, OpaqueEntry) else encode(entry))
 
 
 def _interface(kind: str, struct: bytes) -> Raw:
@@ -221,49 +221,40 @@ def _kind_in(raw: Raw) -> str:
     return decode(raw, _Kind).kind if _is_map(raw) else c.PROXY_DEFAULTS
 
 
-class Unsupported(GoStruct, frozen=True, gc=False):
-    """An entry whose kind or fields our structs lack."""
-
-    kind: str = ""
-    name: str = ""
-    reason: str = ""
-
-
-def _unsupported(kind: str, raw: Raw) -> Unsupported | None:
-    if kind not in c.ENTRY_TYPES:
-        return Unsupported(kind, decode(_struct(raw), c.AnyConfigEntry).name, "unknown kind")
-    entry, unknown = decode_whole(*_packed(kind, raw))
-    derived = {"Hash", "Protocol"}  # Later versions compute these from the other fields.
-    fields = ", ".join(sorted({*used_paths(unknown), *unsupported_fields_in(entry)} - derived))
-    return Unsupported(kind, entry.name, f"unknown field {fields}") if fields else None
-
-
 class IndexedGenericConfigEntries(_Response, frozen=True, gc=False):
     """Entries of all kinds."""
 
     entries: tuple[c.ConfigEntry, ...] = ()
-    unsupported: tuple[Unsupported, ...] = ()
-    """The received entries that are missing in `entries`, because only a later Consul understands them."""
+    opaque: tuple[OpaqueEntry, ...] = ()
+    """Those with a kind or fields that we lack. If we know the kind, `entries` has the part that we know."""
+
+    def whole(self) -> list[c.ConfigEntry]:
+        """Returns each entry once, with all its fields."""
+        return list(
+            {(entry.KIND, entry.name): entry for entry in (*self.entries, *self.opaque)}.values()
+        )
 
     @override
     def to_wire(self) -> bytes:
-        entries = [encode(entry.KIND) + encode(pack(entry)) for entry in self.entries]
+        entries = [encode(entry.KIND) + encode(pack(entry)) for entry in self.whole()]
         return _as_byte_field([encode(len(entries)), *entries, encode(self._meta())])
 
     @classmethod
     @override
     def from_wire(cls, data: bytes | memoryview) -> Self:
         values, entries = _Values(data), list[c.ConfigEntry]()
-        unsupported = []
+        lacking = []
         for _ in range(decode(values.raw(), int)):
             kind = values.string()
-            raw = Raw(values.raw())
-            if found := _unsupported(kind, raw):
-                unsupported.append(found)
-            else:
-                entries.append(decode(*_packed(kind, raw)))
+            struct, fields = _struct(values.raw()), list[str]()
+            if kind in c.ENTRY_TYPES:
+                entry, unknown = decode_whole(struct, c.ENTRY_TYPES[kind])
+                entries.append(entry)
+                fields = lacking_fields(unknown)
+            if fields or kind not in c.ENTRY_TYPES:
+                lacking.append(opaque(kind, struct, fields))
         meta = _fields_of(decode(values.raw(), QueryMeta))
-        return cls(entries=tuple(entries), unsupported=tuple(unsupported), **meta)
+        return cls(entries=tuple(entries), opaque=tuple(lacking), **meta)
 
 
 class UpstreamConfig(GoStruct, frozen=True, gc=False):

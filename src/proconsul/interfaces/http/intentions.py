@@ -115,7 +115,7 @@ async def intention(api: HttpApi, req: ApiRequest) -> Response:
 async def exact(api: HttpApi, req: ApiRequest) -> Response:
     """GET, PUT and DELETE /v1/connect/intentions/exact?source=&destination=
 
-    Clients since Consul 1.9 identify an intention this way. Servers need its ID, which is looked up.
+    Clients since Consul 1.9 identify an intention this way. Servers of Consul 1.8 need its ID.
     """
     sides = []
     for side in ("source", "destination"):
@@ -128,7 +128,9 @@ async def exact(api: HttpApi, req: ApiRequest) -> Response:
     found = await _find(api, req, source, to)
     if req.request.method == "DELETE":
         if found is not None:
-            await _apply(api, req, ixn.DELETE, ixn.Intention(id=found.id))
+            await _apply(
+                api, req, ixn.DELETE, ixn.Intention(id=found.id) if found.id else _names(found)
+            )
         return api.json(req, True)
     if found is None:
         raise HttpError(404, _NOT_FOUND)
@@ -143,17 +145,29 @@ async def _upsert(
     if row.source_name not in {"", source.name} or row.destination_name not in {"", to.name}:
         text = "Bad request: source and destination differ between the URL and the body"
         raise bad_request(text)
-    found = await _find(api, req, source, to)
     row = replace(
         row,
-        id="" if found is None else found.id,
+        id="",
         source_namespace=source.namespace,
         source_name=source.name,
         destination_namespace=to.namespace,
         destination_name=to.name,
     )
-    await _apply(api, req, ixn.CREATE if found is None else ixn.UPDATE, row)
+    try:
+        await _apply(api, req, ixn.UPSERT, row)
+    except ProconsulError as error:
+        if "Invalid Intention operation" not in str(error):
+            raise
+        found = await _find(api, req, source, to)
+        op, known_id = (ixn.UPDATE, found.id) if found else (ixn.CREATE, "")
+        await _apply(api, req, op, replace(row, id=known_id))
     return api.json(req, True)
+
+
+def _names(row: ixn.Intention) -> ixn.Intention:
+    return ixn.completed(
+        ixn.Intention(source_name=row.source_name, destination_name=row.destination_name)
+    )
 
 
 async def _find(

@@ -5,10 +5,9 @@ Writes go to the primary datacenter. The other datacenters copy its entries.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -21,6 +20,8 @@ from proconsul.domain.config_entries.entry import ConfigEntryError
 from proconsul.domain.config_entries.forms import make
 from proconsul.domain.config_entries.resolve import resolve
 from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.intention_entries import for_consul
+from proconsul.domain.levels import Level
 from proconsul.domain.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
@@ -44,10 +45,12 @@ from proconsul.server.config_entries.intentions import (
 )
 from proconsul.server.config_entries.replication import replicator
 from proconsul.server.context import ServerContext
+from proconsul.server.query_cache import ScanResult
 from proconsul.server.reads import RequestError, Scanner, read, refuse, select_rows
 from proconsul.server.subsystem import Subsystem
-
-R = TypeVar("R", ce.IndexedConfigEntries, ce.IndexedGenericConfigEntries)
+from proconsul.state.intention_migration import migrated_entries
+from proconsul.state.watch import QueryResult
+from proconsul.util.steps import Steps, filter_rows
 
 
 class ConfigEntries:
@@ -154,37 +157,49 @@ class ConfigEntries:
         if kind and kind not in c.ENTRY_TYPES:
             raise RequestError(f"invalid config entry kind: {kind}")
 
-        def shown(found: tuple[c.ConfigEntry, ...]) -> dict[str, Any]:
-            return {"kind": kind, "entries": found}
-
-        return await self._listed(request, call, kind, shown, ce.IndexedConfigEntries)
+        # A caller may be Consul 1.8, so it gets a later kind only if it names it.
+        hidden = c.LATER_KINDS - {kind}
+        query = select_rows(
+            fetch=lambda: self._context.store.config_entries.all(kind),
+            visible=lambda entry: entry.KIND not in hidden and entry.can_read(call.authorizer),
+            build=lambda entries: {"kind": kind, "entries": tuple(entries)},
+        )
+        return await self._scanner.scan(
+            f"List {kind}", request, call, query, ce.IndexedConfigEntries
+        )
 
     async def list_all(
         self, request: o.DCSpecificRequest, call: Call
     ) -> ce.IndexedGenericConfigEntries:
-        return await self._listed(
-            request, call, "", lambda found: {"entries": found}, ce.IndexedGenericConfigEntries
-        )
+        """Returns the kinds that the caller names, or else those of Consul 1.8, which cannot decode others."""
+        store = self._context.store
+        kinds = set(request.kinds or c.ENTRY_TYPES.keys() - c.LATER_KINDS)
 
-    async def _listed(
-        self,
-        request: m.ConfigEntryQuery | o.DCSpecificRequest,
-        call: Call,
-        kind: str,
-        shown: Callable[[tuple[c.ConfigEntry, ...]], dict[str, Any]],
-        type_: type[R],
-    ) -> R:
-        """Returns the entries of one kind, or all, that the caller may read."""
-        authorizer = call.authorizer
-        # A caller may be Consul 1.8, so it gets later kinds only if it names them.
-        named = request.kinds if isinstance(request, o.DCSpecificRequest) else [kind]
-        hidden = c.LATER_KINDS.difference(named or ())
-        query = select_rows(
-            fetch=lambda: self._context.store.config_entries.all(kind),
-            visible=lambda entry: entry.KIND not in hidden and entry.can_read(authorizer),
-            build=lambda entries: shown(tuple(entries)),
+        def is_visible(entry: c.ConfigEntry) -> bool:
+            return entry.KIND in kinds and entry.can_read(call.authorizer)
+
+        def query() -> Steps[ScanResult]:
+            index, _, watch = store.config_entries.get(c.PROXY_DEFAULTS, "")
+            stored = store.config_entries.replicated()
+            entries = [*stored.entries]
+            # While Consul 1.8 is a server here, secondaries copy the rows instead.
+            is_migrated = store.intentions.is_migrated
+            if c.SERVICE_INTENTIONS in kinds and (
+                is_migrated or self._context.level() >= Level.CONSUL_1_9
+            ):
+                changed = store.intentions.stored()
+                index, watch = max(index, changed.index), watch.merged(changed.watch)
+                for entry in map(for_consul, migrated_entries(store.tables)):
+                    # Consul skips an entry with an old index, and deleting a row would not raise it.
+                    entries.append(entry if is_migrated else replace(entry, modify_index=index))
+                    yield
+            shown = yield from filter_rows(entries, is_visible)
+            fields = {"entries": tuple(shown), "opaque": tuple(filter(is_visible, stored.opaque))}
+            return QueryResult(index, fields, watch)
+
+        return await self._scanner.scan(
+            "ListAll", request, call, query, ce.IndexedGenericConfigEntries
         )
-        return await self._scanner.scan(f"List {kind}", request, call, query, type_)
 
     async def resolve_service(
         self, request: m.ServiceConfigRequest, call: Call

@@ -1,7 +1,6 @@
 """Writes `service-intentions` entries, and checks that they suit the servers and the state (ADR 14).
 
-The leader makes these checks, not the state machine. A server of Consul 1.8 that reads the log later skips
-these entries, and must still come to the same result for every other command.
+The leader makes these checks, since the state machine does so only under the rules of Consul 1.9 and later.
 """
 
 from __future__ import annotations
@@ -55,7 +54,7 @@ async def commit_entry(context: ServerContext, request: ConfigEntryRequest) -> A
     level = context.level()
     if level is Level.PROCONSUL:
         level = Level.CONSUL_1_16 if context.store.tables.intentions_migrated else Level.CONSUL_1_8
-    if level < request.entry.LEVEL:
+    if level < c.ENTRY_TYPES.get(request.entry.KIND, request.entry).LEVEL:
         return await context.apply(MessageType.SERVICE_INTENTIONS, request, may_ignore=True)
     return await context.apply(MessageType.CONFIG_ENTRY, request)
 
@@ -134,34 +133,45 @@ def _require_no_bound_rows(store: Store, entry: c.ServiceIntentionsConfigEntry) 
 
 
 async def change_source(
-    context: ServerContext, intention: Intention, authorizer: Authorizer, *, delete: bool
+    context: ServerContext, old: Intention, new: Intention | None, authorizer: Authorizer
 ) -> None:
-    """Writes an intention into the entry of its destination, or deletes it there. Raises `ProconsulError`.
+    """Replaces the source with the services of `old`, which need not exist. Raises `ProconsulError`.
 
-    The entry is deleted with its last source.
+    None deletes it. The entry is deleted with its last source.
     """
-    name = intention.destination_name
+    name = (new or old).destination_name
     stored = context.store.intentions.entry(name)
     entry = stored or c.ServiceIntentionsConfigEntry(name=name)
     require(entry.can_write(authorizer))
     if entry.name != name:
         raise RequestError(f"spell the destination {go_quote(entry.name)}, as its entry does")
-    changed = go_lower(intention.source_name)
-    sources = [source for source in entry.sources or () if go_lower(source.name) != changed]
-    sources += [] if delete else [source_of(intention)]
-    entry = replace(entry, sources=sources, namespace=intention.destination_namespace)
-    if problem := excess_in_entry(entry):
-        raise RequestError(problem)
+    sources = [s for s in entry.sources or () if s.name != old.source_name or not s.is_local]
+    if new is not None:
+        source = source_of(replace(new, meta=None) if new.meta == entry.meta else new)
+        sources = [
+            s for s in sources if go_lower(s.name) != go_lower(source.name) or not s.is_local
+        ]
+        sources.append(source)
+        if problem := excess_in_entry(replace(entry, sources=sources)):
+            raise RequestError(problem)
+        # The other sources may be Consul's, and need not pass our stricter rules.
+        await validate_entry(
+            replace(entry, namespace=new.destination_namespace).with_sources([source])
+        )
     if not sources and entry.jwt and entry.jwt.providers:
         _require_no_bound_rows(context.store, entry)
     op = c.UPSERT if sources else c.DELETE
-    request = ConfigEntryRequest(op, context.datacenter, entry.normalize())
-    if not delete:
-        await validate_entry(request.entry)
+    request = ConfigEntryRequest(op, context.datacenter, entry.with_sources(sources))
+    if new is not None:
         check_fit(context.store, request.entry)
     await context.settled(MessageType.SERVICE_INTENTIONS, request)
-    if not delete:
+    if new is not None:
         refuse_beside_consul(context, c.SERVICE_INTENTIONS)
+    if (
+        Level.CONSUL_1_8 < context.level() < Level.PROCONSUL
+        and not context.store.intentions.is_migrated
+    ):
+        raise RequestError("the intentions are being migrated to config entries: try again")
     if context.store.intentions.entry(name) is not stored:
         raise RequestError(f"service-intentions {go_quote(name)} was changed meanwhile: try again")
     await commit_entry(context, request)

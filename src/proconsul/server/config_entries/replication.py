@@ -15,9 +15,18 @@ from typing import TYPE_CHECKING
 from proconsul.domain.commands import check_command
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.messages import ConfigEntryRequest, IndexedGenericConfigEntries
+from proconsul.domain.config_entries.opaque import OPAQUE_KINDS
+from proconsul.domain.later_use import unsupported_fields_in
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
-from proconsul.federation.replicator import CANNOT_STORE, NAMES_PER_LINE, Replicator, RoundProgress
+from proconsul.federation.replicator import (
+    CANNOT_APPLY,
+    CANNOT_STORE,
+    NAMES_PER_LINE,
+    IncompleteCopyError,
+    Replicator,
+    RoundProgress,
+)
 from proconsul.rpc import methods
 from proconsul.server.config_entries.intentions import commit_entry
 from proconsul.server.config_entries.transition import EntryOperation, content, key_of, plan
@@ -26,12 +35,6 @@ from proconsul.util.errors import WireError
 
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
-
-_KINDS_OF_LATER_CONSUL = (
-    "api-gateway", "exported-services", "file-system-certificate", "http-route", "inline-certificate",
-    "sameness-group", "tcp-route",
-)  # fmt: skip
-"""We ask for these too, so that we can report those that are missing here."""
 
 
 def replicator(context: ServerContext) -> Replicator:
@@ -50,7 +53,7 @@ class ConfigEntryReplica:
 
     async def fetch(self, min_index: int, token: str) -> tuple[int, IndexedGenericConfigEntries]:
         """`ConfigEntry.ListAll` of the primary."""
-        kinds = sorted({*c.ENTRY_TYPES, *_KINDS_OF_LATER_CONSUL} - {c.SERVICE_INTENTIONS})
+        kinds = sorted({*c.ENTRY_TYPES, *OPAQUE_KINDS} - {c.SERVICE_INTENTIONS})
         response = await self._context.primary.read(
             methods.CONFIG_ENTRY_LIST_ALL,
             DCSpecificRequest(token=token, min_query_index=min_index, kinds=kinds),
@@ -60,24 +63,36 @@ class ConfigEntryReplica:
     async def commit(
         self, rows: IndexedGenericConfigEntries, _last_index: int, progress: RoundProgress
     ) -> None:
-        """Writes all entries that can be stored, then raises `StateError` if there are others."""
+        """Writes all entries that can be stored, then raises `StateError` if there are others.
+
+        Raises `IncompleteCopyError` if all are stored, but some use features that we lack.
+        """
         stored = self._context.store.config_entries
-        kept = (stored.find(row.kind, row.name) for row in rows.unsupported)
-        wanted: list[c.ConfigEntry] = [*rows.entries, *(entry for entry in kept if entry)]
+        wanted = rows.whole()
         problems = await self._write_difference(wanted, progress)
         if problems:
             local = stored.all().value
-            reachable = (e if _can_propose(e) else stored.find(e.kind, e.name) for e in wanted)
+            reachable = (
+                e if _can_propose(e) else stored.find(e.kind, e.name) for e in rows.entries
+            )
             if operations := await asyncio.to_thread(plan, local, list(filter(None, reachable))):
                 names = sorted({f"{entry.kind}/{entry.name}" for _, entry in operations})
                 progress.log.info("changing dependent entries in several steps: %r", names)
                 await progress.apply(partial(self._apply, operations, progress))
                 problems = await self._write_difference(wanted, progress)
-        problems += [f"{row.kind}/{row.name}: {row.reason}" for row in rows.unsupported]
         progress.begin(len(problems))
         if problems:
             shown = "; ".join(problems[:NAMES_PER_LINE])
             raise StateError(f"{CANNOT_STORE} {len(problems)} of the config entries: {shown}")
+        lacking = [f"{row.kind}/{row.name}: {row.reason}" for row in rows.opaque]
+        lacking += [
+            f"{e.kind}/{e.name}: {path}" for e in rows.entries for path in unsupported_fields_in(e)
+        ]
+        if lacking:
+            raise IncompleteCopyError(
+                f"proconsul stores but {CANNOT_APPLY} {len(lacking)} of the config entries or their "
+                f"fields: {'; '.join(lacking[:NAMES_PER_LINE])}"
+            )
 
     async def _write_difference(
         self, wanted: list[c.ConfigEntry], progress: RoundProgress
@@ -86,7 +101,7 @@ class ConfigEntryReplica:
 
         The state refuses entries that do not fit to the others yet. They are tried again after the others.
         """
-        local = self._context.store.config_entries.all().value
+        local = self._context.store.config_entries.replicated().whole()
         gone, changed = difference(local, wanted)
         progress.begin(len(gone) + len(changed))
         pending = [(c.DELETE, entry) for entry in reversed(in_order(gone))]

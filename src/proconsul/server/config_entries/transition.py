@@ -13,6 +13,7 @@ from typing import Any, TypeAlias
 from msgspec.structs import replace
 
 from proconsul.domain.config_entries import kinds as c
+from proconsul.domain.config_entries.opaque import OpaqueEntry
 from proconsul.domain.config_entries.service_defaults import protocol_of
 from proconsul.state import config_graph
 from proconsul.state.errors import StateError
@@ -32,6 +33,8 @@ def key_of(entry: c.ConfigEntry) -> EntryKey:
 
 def content(entry: c.ConfigEntry) -> c.ConfigEntry:
     """Returns the entry without the indexes, which differ between datacenters."""
+    if isinstance(entry, OpaqueEntry):
+        return entry.canonical()
     return replace(entry, create_index=0, modify_index=0)
 
 

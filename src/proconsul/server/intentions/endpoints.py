@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import uuid
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.domain import intention as ixn
@@ -15,7 +16,7 @@ from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.bounds import long_name
 from proconsul.domain.errors import PermissionDeniedError
-from proconsul.domain.intention_entries import source_id
+from proconsul.domain.intention_entries import has_later_matchers, source_id
 from proconsul.domain.messages import MessageType
 from proconsul.domain.roles import ROLES
 from proconsul.domain.session import id_problem
@@ -48,18 +49,54 @@ class Intentions:
         self._scanner = Scanner(context)
         self._changing_entry = FairSemaphore(1)
         """Two changes of one entry must not begin from the same version."""
+        self._changing_by_name = FairSemaphore(1)
 
     async def apply(self, request: ixn.IntentionRequest, call: Call) -> str:
         intention = ixn.without_later_fields(request.intention or ixn.Intention())
         refuse(
             long_name(SourceName=intention.source_name, DestinationName=intention.destination_name)
         )
-        authorizer = call.authorizer
+        if request.mutation:
+            raise RequestError("Mutation field is internal only and must not be set via RPC")
+        if request.op == ixn.UPSERT or (
+            request.op == ixn.DELETE and intention.destination_name and not intention.id
+        ):
+            await self._apply_by_name(request, ixn.completed(intention), call.authorizer)
+            return ""
+        return await self._apply_by_id(request, intention, call.authorizer)
+
+    async def _apply_by_name(
+        self, request: ixn.IntentionRequest, new: ixn.Intention, authorizer: Authorizer
+    ) -> None:
+        require(ixn.can_write(new, authorizer))
+        if new.id:
+            raise RequestError("ID must not be specified")
+        intentions = self._context.store.intentions
+        async with self._changing_by_name.slot():
+            old = intentions.source_between(new) or intentions.row_between(new)
+            if old and (old.source_name, old.destination_name) == (
+                new.source_name,
+                new.destination_name,
+            ):
+                op = ixn.UPDATE if request.op == ixn.UPSERT else ixn.DELETE
+                await self._apply_by_id(
+                    replace(request, op=op), replace(new, id=old.id), authorizer
+                )
+            elif request.op == ixn.UPSERT:
+                await self._apply_by_id(replace(request, op=ixn.CREATE), new, authorizer)
+
+    async def _apply_by_id(
+        self, request: ixn.IntentionRequest, intention: ixn.Intention, authorizer: Authorizer
+    ) -> str:
         intentions = self._context.store.intentions
         old = None
         if request.op != ixn.CREATE:
             old = (await run_steps(intentions.find(intention.id))).value
-        if intention.permissions or (old and intentions.source_between(old)):
+        if (
+            intentions.is_migrated
+            or intention.permissions
+            or (old and intentions.source_between(old))
+        ):
             async with self._changing_entry.slot():
                 return await self._apply_to_entry(request.op, intention, old, authorizer)
         if request.op != ixn.CREATE and not authorizer.is_unrestricted():
@@ -84,6 +121,8 @@ class Intentions:
         """Changes a source of an entry. A row between the same services is deleted, or it would return."""
         intentions = self._context.store.intentions
         new = old if op == ixn.DELETE and old else ixn.completed(new)
+        if old is None and op == ixn.DELETE:
+            raise RequestError(f"Cannot delete non-existent intention: '{new.id}'")
         if not all(ixn.can_write(intention, authorizer) for intention in (new, old or new)):
             raise PermissionDeniedError
         if op == ixn.CREATE:
@@ -93,20 +132,46 @@ class Intentions:
         elif old is None:
             raise RequestError(f"Cannot modify non-existent intention: '{new.id}'")
         elif old.sides != new.sides:
-            raise RequestError(
-                "the services of an intention in service-intentions cannot be changed: create another one"
-            )
-        own_id = source_id(new.source_name, new.destination_name)
+            has_own_id = old.id != source_id(old.source_name, old.destination_name)
+            if old.destination_name != new.destination_name or not (
+                intentions.is_migrated and has_own_id
+            ):
+                raise RequestError(
+                    "the services of an intention in service-intentions cannot be changed: create another one"
+                )
+            _refuse_duplicate(intentions.source_between(new))
         if op != ixn.DELETE:
-            await change_source(self._context, new, authorizer, delete=False)
+            new = self._with_legacy_id(new, old)
+            await change_source(self._context, old or new, new, authorizer)
         if row := intentions.row_between(new):
             deletion = ixn.IntentionRequest(op=ixn.DELETE, intention=row)
             await self._context.settled(MessageType.INTENTION, deletion)
             self._existing(row.id, "delete", authorizer)
             await self._context.apply(MessageType.INTENTION, deletion)
-        if op == ixn.DELETE and new.id == own_id:  # the ID of a hidden row deletes only that row
-            await change_source(self._context, new, authorizer, delete=True)
-        return own_id
+        source = intentions.source_between(new)
+        if op == ixn.DELETE and source and new.id == source.id:  # and not that of a hidden row
+            await change_source(self._context, new, None, authorizer)
+        return new.id or source_id(new.source_name, new.destination_name)
+
+    def _with_legacy_id(self, new: ixn.Intention, old: ixn.Intention | None) -> ixn.Intention:
+        """Returns the intention with the ID that its source stores, which may be "".
+
+        Consul's leader accepts writes by ID only while all sources of the entry have one.
+        """
+        intentions, now_ns = self._context.store.intentions, self._context.unix_ns()
+        if new.permissions or not intentions.is_migrated:
+            return replace(new, id="")
+        ixn.validate(new)
+        entry = intentions.entry(new.destination_name)
+        ids = {source.legacy_id for source in (entry and entry.sources) or ()}
+        if old is not None:
+            return replace(new.created(now_ns), id=old.id if old.id in ids else "")
+        if new.id:
+            raise RequestError("ID must be empty when creating a new intention")
+        # Consul's secondaries stop at a source that was deleted and created again with another ID.
+        stable = source_id(f"legacy/{new.source_name}", new.destination_name)
+        unused = str(uuid.uuid4()) if stable in ids else stable
+        return replace(new.created(now_ns), id="" if "" in ids else unused)
 
     def _created(self, intention: ixn.Intention, authorizer: Authorizer) -> ixn.Intention:
         require(ixn.can_write(intention, authorizer))
@@ -136,12 +201,15 @@ class Intentions:
         require(ixn.can_write(existing, authorizer))
 
     async def get(self, request: m.IntentionQueryRequest, call: Call) -> ixn.IndexedIntentions:
-        if problem := id_problem(request.intention_id, "failed intention lookup"):
+        exact = None if request.intention_id else request.exact
+        if not exact and (problem := id_problem(request.intention_id, "failed intention lookup")):
             raise RequestError(problem)
         intentions = self._context.store.intentions
 
         def query() -> Steps[ScanResult]:
-            index, intention, watch = yield from intentions.find(request.intention_id)
+            index, intention, watch = yield from (
+                intentions.find_exact(exact) if exact else intentions.find(request.intention_id)
+            )
             if intention is None:
                 raise RequestError(NOT_FOUND)
             require(ixn.can_read(intention, call.authorizer))
@@ -162,13 +230,18 @@ class Intentions:
 
         def stored() -> Steps[ScanResult]:
             index, found, watch = self._context.store.intentions.stored()
+            origin = ixn.ORIGIN_ENTRIES if self._context.store.intentions.is_migrated else UNSET
             rows = yield from filter_rows(found.rows, lambda row: ixn.can_read(row, authorizer))
+            if request.legacy:
+                return QueryResult(index, {"intentions": (yield from wanted.select(rows))}, watch)
             entries = yield from filter_rows(
                 found.entries, lambda entry: entry.can_read(authorizer)
             )
-            return QueryResult(index, {"intentions": rows, "entries": entries}, watch)
+            return QueryResult(
+                index, {"intentions": rows, "entries": entries, "data_origin": origin}, watch
+            )
 
-        asked = stored if request.stored_intentions else query
+        asked = stored if request.stored_intentions or request.legacy else query
         return await self._scanner.scan("List", request, call, asked, ixn.IndexedIntentions)
 
     async def match(
@@ -188,7 +261,10 @@ class Intentions:
                     raise RequestError(
                         f"the names match more than {MATCHES_MAX} intentions: ask for fewer at once"
                     )
-                matches.append(found.matching(match.type, entry) or None)
+                matching = found.matching(match.type, entry)
+                if request.exact is None:
+                    matching = list(map(_for_consul, matching))
+                matches.append(matching or None)
                 count += len(matches[-1] or ())
                 yield
             fields: dict[str, object] = {"matches": matches}
@@ -224,6 +300,12 @@ class Intentions:
             if decision is not None:
                 return ixn.IntentionQueryCheckResponse(decision)
         return ixn.IntentionQueryCheckResponse(self._context.config.acl.allows_calls_by_default)
+
+
+def _for_consul(intention: ixn.Intention) -> ixn.Intention:
+    """Drops permissions that Consul's proxies would misread. The action `deny` remains."""
+    is_misread = intention.permissions and has_later_matchers(intention.permissions)
+    return replace(intention, permissions=UNSET) if is_misread else intention
 
 
 def _refuse_duplicate(other: ixn.Intention | None) -> None:

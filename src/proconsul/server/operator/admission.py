@@ -18,6 +18,7 @@ from proconsul.raft.node import RaftNode
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.catalog import allocation
 from proconsul.server.context import ServerContext
+from proconsul.server.intentions.migration import migrate_for
 from proconsul.state import peerings
 from proconsul.state.portability import unshareable
 from proconsul.util.errors import ProconsulError
@@ -52,6 +53,7 @@ async def admit(
             return
         if context.level() is Level.CONSUL_1_16:
             await allocation.enable(context)
+        await migrate_for(context, [server])
         if store.config_entries.had_later_kinds() or store.metadata.last_write():
             # The last snapshot may have what was deleted since, and Consul skips our own log entries.
             await raft.snapshot(keep_trailing=False)

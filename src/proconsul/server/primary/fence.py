@@ -27,6 +27,18 @@ class WriteFence:
     def __init__(self, context: ServerContext) -> None:
         self._context = context
         self._in_flight: set[asyncio.Event] = set()
+        self._pause = asyncio.Lock()
+
+    @asynccontextmanager
+    async def paused(self) -> AsyncIterator[None]:
+        """Surrounds a short change of the leader's own, during which no shared write is in flight.
+
+        Raises `TimeoutError` if earlier writes last longer than `rpc_hold_timeout`.
+        """
+        async with self._pause:
+            async with asyncio.timeout(self._context.config.rpc_hold_s):
+                await self.drain()
+            yield
 
     def handover(self) -> Handover | None:
         """Returns the handover in progress. A later epoch ends it, whichever datacenter won."""
@@ -46,7 +58,12 @@ class WriteFence:
         """
         context, clock = self._context, asyncio.get_running_loop().time
         deadline = clock() + context.config.rpc_hold_s
-        while handover := self.handover():
+        while (handover := self.handover()) or self._pause.locked():
+            if not handover:
+                async with self._pause:
+                    if not self.handover():
+                        break
+                continue
             if clock() >= deadline:
                 raise DomainError(
                     f"nothing was written, because {handover.target} is being promoted to the primary "

@@ -13,6 +13,7 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from proconsul.domain.golang.json import to_json
+from proconsul.domain.intention_entries import as_entries
 from proconsul.domain.json_view import json_view
 from proconsul.domain.promotion import CONFLICTS, RECONCILED, Conflict
 from proconsul.domain.roles import Promotion
@@ -28,6 +29,7 @@ from proconsul.server.config_entries.replication import ConfigEntryReplica
 from proconsul.server.config_entries.transition import content, key_of
 from proconsul.server.context import ServerContext
 from proconsul.server.intentions.replication import IntentionReplica
+from proconsul.state.intentions import Stored
 from proconsul.state.store import Store
 from proconsul.util.steps import Steps
 
@@ -72,7 +74,9 @@ async def _read_both(context: ServerContext, token: str) -> list[_Comparison]:
     store = context.store
     await context.primary.check(token, "service")
     _, listed = await ConfigEntryReplica(context).fetch(0, token)
-    found = [_Comparison("config-entries", store.config_entries.all().value, listed.entries)]
+    found = [
+        _Comparison("config-entries", store.config_entries.replicated().whole(), listed.whole())
+    ]
     if context.config.connect_enabled:
         await context.primary.check(token, "intention")
         _, theirs = await IntentionReplica(context).fetch(0, token)
@@ -80,6 +84,9 @@ async def _read_both(context: ServerContext, token: str) -> list[_Comparison]:
             store.intentions.stored().value,
             map(attrgetter, ("id", "hash", "summary")),
         )
+        if store.intentions.is_migrated != theirs.is_migrated:  # another form is not a conflict
+            ours = Stored([], list(as_entries(*ours)))
+            theirs = theirs._replace(rows=[], entries=list(as_entries(theirs.rows, theirs.entries)))
         found.append(_Comparison("intentions", ours.entries, theirs.entries))
         found.append(_Comparison("intentions", ours.rows, theirs.rows, *accessors))
     kinds: list[tuple[ReplicatedKind, Callable[[Any], str]]] = [

@@ -15,6 +15,7 @@ from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.kinds import ConfigEntry
 from proconsul.domain.config_entries.messages import ConfigEntryRequest, IndexedGenericConfigEntries
 from proconsul.domain.messages import MessageType
+from proconsul.federation.replicator import IncompleteCopyError
 from proconsul.rpc import methods
 from proconsul.server.config_entries.bootstrap import bootstrap_config_entries
 from proconsul.server.config_entries.endpoints import config_entries
@@ -35,7 +36,7 @@ def copy(server: Any, entries: list[ConfigEntry]) -> Any:
     return commit(ConfigEntryReplica(server), IndexedGenericConfigEntries(entries=tuple(entries)))
 
 
-def test_entries_of_a_later_consul_are_an_error_and_the_others_are_copied() -> None:
+def test_entries_of_a_later_consul_are_stored_whole_and_reported() -> None:
     server: Any = Secondary()
     copy(server, [entry("service-resolver", "web")])
     rows = [
@@ -44,6 +45,7 @@ def test_entries_of_a_later_consul_are_an_error_and_the_others_are_copied() -> N
             "Kind": "service-resolver",
             "Name": "web",
             "Failover": {"*": {"Targets": [{"Peer": "p"}]}},
+            "Later": {"Port": 1},
         },
         {
             "Kind": "proxy-defaults",
@@ -55,11 +57,24 @@ def test_entries_of_a_later_consul_are_an_error_and_the_others_are_copied() -> N
     ]
     body = encode(3) + b"".join(encode(row["Kind"]) + encode(row) for row in rows) + encode({})
     listed = IndexedGenericConfigEntries.from_wire(bytes(raw_bytes(body)))
-    with pytest.raises(
-        StateError, match=r"tcp-route/a: unknown kind.*web: unknown field Failover.Targets.Peer"
-    ):
-        commit(ConfigEntryReplica(server), listed)
-    assert [request.entry.name for _, request in server.applied] == ["web", "global"]
+    for _ in range(2):
+        with pytest.raises(
+            IncompleteCopyError,
+            match=r"tcp-route/a: unknown kind.*web: unknown field Later.Port.*Peer",
+        ):
+            commit(ConfigEntryReplica(server), listed)
+        assert [request.entry.name for _, request in server.applied] == [
+            "web",
+            "global",
+            "web",
+            "a",
+        ]
+    served = IndexedGenericConfigEntries.from_wire(
+        server.store.config_entries.replicated().to_wire()
+    )
+    assert difference(served.whole(), listed.whole()) == ([], [])
+    copy(server, [])
+    assert server.store.config_entries.replicated().whole() == []
 
 
 def test_only_what_differs_is_written() -> None:

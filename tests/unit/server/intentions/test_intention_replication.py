@@ -16,10 +16,10 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.server.intentions.replication import (
     IntentionReplica,
+    Remote,
     replicator,
     write_datacenter,
 )
-from proconsul.state.intentions import Stored
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
 
@@ -31,12 +31,12 @@ def intention(number: int, **fields: Any) -> ixn.Intention:
 
 
 def copy(server: Any, rows: list[ixn.Intention], *entries: Any) -> Any:
-    return commit(IntentionReplica(server), Stored(rows, list(entries)))
+    return commit(IntentionReplica(server), Remote(rows, list(entries)))
 
 
 def test_the_primary_is_asked_with_the_replication_token() -> None:
     server: Any = Secondary(answers={methods.INTENTION_LIST: ixn.IndexedIntentions(index=8)})
-    assert asyncio.run(IntentionReplica(server).fetch(6, "secret")) == (8, Stored([], []))
+    assert asyncio.run(IntentionReplica(server).fetch(6, "secret")) == (8, Remote([], []))
     ((_, request),) = server.asked
     assert request == DCSpecificRequest(
         datacenter="dc1",
