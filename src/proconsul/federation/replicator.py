@@ -53,7 +53,7 @@ class ForeignPrimaryError(ProconsulError):
 
 
 class IncompleteCopyError(ProconsulError):
-    """All rows were copied, but some lack their effect. This is reported, and does not delay later changes."""
+    """All rows were copied, but some lack their effect. It is reported, but delays no later change."""
 
 
 class ReplicationSource(NamedTuple):

@@ -171,7 +171,7 @@ class ConfigEntries:
     async def list_all(
         self, request: o.DCSpecificRequest, call: Call
     ) -> ce.IndexedGenericConfigEntries:
-        """Returns the kinds that the caller names, or else those of Consul 1.8, which cannot decode others."""
+        """Returns the kinds that the caller names, or else those of Consul 1.8, which decodes no others."""
         store = self._context.store
         kinds = set(request.kinds or c.ENTRY_TYPES.keys() - c.LATER_KINDS)
 
