@@ -137,8 +137,7 @@ def test_a_server_of_consul_joins_only_without_entries(agents: Agents, trailing_
     ours.put("/v1/kv/last", b"1")
     late = agents.server(THEIRS, "late", **joining)
     until(lambda: late.get("/v1/kv/last?stale"))
-    proof = "Installed remote snapshot" if trailing_logs == 1 else "ignoring unknown message type"
-    until(lambda: proof in late.log())
+    until(lambda: "Installed remote snapshot" in late.log())
     for path, body in (
         ("/v1/config", ENTRY),
         ("/v1/snapshot", snapshot),

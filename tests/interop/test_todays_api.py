@@ -227,5 +227,5 @@ def test_consul_is_not_added_to_raft_while_a_later_field_is_in_use(agents: Agent
     leader = ready(agents.server(OURS, "first"))
     leader.put("/v1/catalog/register", FAR | {"Service": {"Service": "web", "Ports": PORTS}})
     agents.client(THEIRS, "late", leader, server=True)
-    until(lambda: "cannot store Ports" in leader.log())
+    until(lambda: "cannot share Ports" in leader.log())
     assert len(leader.get("/v1/operator/raft/configuration")["Servers"]) == 1

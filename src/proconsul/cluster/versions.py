@@ -54,6 +54,14 @@ def common_level(servers: Iterable[ServerMeta]) -> Level:
     return min(map(level_of, servers), default=Level.PROCONSUL)
 
 
+def build_beside(server: ServerMeta) -> str | None:
+    """Returns the `build` tag that our servers must announce to this one, or None if any will do.
+
+    Consul's leader turns on virtual IPs only when all servers announce at least 1.11.2.
+    """
+    return "1.16.4:" if level_of(server) is Level.CONSUL_1_16 else None
+
+
 def may_vote(server: ServerMeta) -> bool:
     """Returns True if we can apply the log that this server would write as the leader."""
     if server.is_proconsul:

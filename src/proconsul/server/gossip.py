@@ -13,7 +13,7 @@ from proconsul.cluster.server_index import ServerIndex
 from proconsul.cluster.server_members import server_of, servers_of
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.tags import lan_merge, wan_merge
-from proconsul.cluster.versions import explain_no_vote, may_vote
+from proconsul.cluster.versions import build_beside, explain_no_vote, may_vote
 from proconsul.gossip.core.serf import Member, MemberEvent, MemberEventKind, MemberStatus
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.transport import GossipTransport, SocketTransport
@@ -85,6 +85,7 @@ class ServerGossip:
                 own=own,
             )
         self._lan_changed = asyncio.Event()
+        self._spawn = context.spawn
 
     # -- life ------------------------------------------------------------------------------
 
@@ -148,6 +149,8 @@ class ServerGossip:
                     self._router.add_server(area, server)
                     if area == AREA_LAN:
                         self._connections.moved(server.destination)
+                        if build := build_beside(server):
+                            _ = self._spawn("build", self._announce(build))
                         if not may_vote(server):
                             log.error("%s", explain_no_vote(server))
                     log.info("Adding %s server: server=%s", area.upper(), member.name)
@@ -157,6 +160,10 @@ class ServerGossip:
                 case MemberEventKind.LEAVE | MemberEventKind.REAP:
                     self._router.remove_server(area, server)
                     log.info("Removing %s server: server=%s", area.upper(), member.name)
+
+    async def _announce(self, build: str) -> None:
+        if (tags := self.lan.local().tags)["build"] != build:
+            await self.lan.set_tags({**tags, "build": build})
 
     # -- filling the WAN pool --------------------------------------------------------------
 

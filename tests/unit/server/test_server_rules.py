@@ -82,7 +82,7 @@ def test_tags_are_consuls() -> None:
     assert server_tags(replace(CONFIG, tls=tls), wan=True)["use_tls"] == "1"
     assert client_tags(CONFIG.identity)["role"] == "node"
     for tags in (lan, client_tags(CONFIG.identity)):
-        assert (tags["build"], tags["proconsul"]) == ("1.16.4:", VERSION), "who runs what"
+        assert (tags["build"], tags["proconsul"]) == ("1.8.7:", VERSION), "who runs what"
 
 
 @pytest.mark.parametrize(("enabled", "mode"), [(True, "1"), (False, "0")])

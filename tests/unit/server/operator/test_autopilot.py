@@ -114,7 +114,7 @@ def test_health_as_servers_tell_it() -> None:
         ("s4", False, False, -1),
     ]
     assert (pilot.health.healthy, pilot.health.failure_tolerance) == (False, 0)
-    assert all(r.voter and r.serf_status == 1 and r.version == "1.16.4" for r in rows)
+    assert all(r.voter and r.serf_status == 1 and r.version == "1.8.7" for r in rows)
 
 
 def test_only_the_servers_of_raft_are_asked_for_their_health() -> None:
