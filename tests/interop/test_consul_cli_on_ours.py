@@ -50,7 +50,7 @@ def shown(agent: AgentProcess, line: str) -> tuple[int, str, str]:
     def plain(text: str) -> str:
         text = text.replace(agent.address, "ADDRESS")
         text = re.sub(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f-]{22}", "ID", text)
-        text = re.sub(r",proconsul=[^,]+", "", text)  # who runs what: Consul ignores it
+        text = re.sub(r",(proconsul|ft_si)=[^,]+", "", text)  # who runs what: Consul ignores it
         text = re.sub(r"^vm +[0-9a-f]{8} ", "vm ID ", text, flags=re.MULTILINE)
         return re.sub(r"(CreateIndex|ModifyIndex)(\W+)[0-9]+", r"\1\2N", text)
 

@@ -94,11 +94,7 @@ def test_every_type_was_captured() -> None:
     types = {
         entry.data[0] & ~IGNORE_UNKNOWN_TYPE_FLAG for entry in COMMANDS if not entry.extensions
     }
-    unknown_to_1_8 = {
-        MessageType.SERVICE_INTENTIONS,
-        MessageType.SYSTEM_METADATA,
-        MessageType.RECORD,
-    }
+    unknown_to_1_8 = {type_ for type_ in MessageType if type_ > MessageType.FEDERATION_STATE}
     assert types == set(MessageType) - NOT_WRITTEN - unknown_to_1_8
     assert sum(bool(entry.extensions) for entry in COMMANDS) > 1, "a command in chunks"
 
