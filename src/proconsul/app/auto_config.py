@@ -18,12 +18,13 @@ from proconsul.config.load import load_config
 from proconsul.config.model import AgentConfig
 from proconsul.domain.auto_config import AutoConfigRequest, ClientSettings
 from proconsul.domain.base import decode, encode
+from proconsul.domain.initial_config import InitialRequest, InitialResponse
 from proconsul.net.dns_exchange import lookup_host
 from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.enrolment import CALL_S
 from proconsul.rpc.insecure import InsecureCaller
-from proconsul.rpc.methods import AUTO_CONFIG_REQUEST
+from proconsul.rpc.methods import AUTO_CONFIG_INITIAL, AUTO_CONFIG_REQUEST
 from proconsul.util.address import Address, host_port
 from proconsul.util.errors import ProconsulError
 
@@ -63,15 +64,27 @@ async def _request(config: AgentConfig, caller: InsecureCaller) -> ClientSetting
                 received_token(config.data_dir),
             )
             server = Destination(config.datacenter, "", address)
-            body = await caller.call(
-                server, AUTO_CONFIG_REQUEST.name, encode(request), clock() + CALL_S
-            )
-            return decode(body, ClientSettings)
+            return await _call(caller, server, request, clock() + CALL_S)
         except (ProconsulError, OSError, UnicodeError) as error:
             log.warning(
                 "auto_config failed: addr=%s error=%s", host_port(address), str(error) or "timeout"
             )
     return None
+
+
+async def _call(
+    caller: InsecureCaller, server: Destination, request: AutoConfigRequest, deadline: float
+) -> ClientSettings:
+    try:
+        body = await caller.call(server, AUTO_CONFIG_REQUEST.name, encode(request), deadline)
+        return decode(body, ClientSettings)
+    except ProconsulError as error:
+        # Consul creates another token for each request, so it is asked only at the first start.
+        if "rpc: can't find" not in str(error) or request.earlier_token:
+            raise
+    initial = InitialRequest(request.datacenter, request.node, request.jwt.strip())
+    body = await caller.call(server, AUTO_CONFIG_INITIAL.name, encode(initial), deadline)
+    return decode(body, InitialResponse).settings
 
 
 async def server_addresses(config: AgentConfig) -> list[Address]:

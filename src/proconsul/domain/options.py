@@ -6,6 +6,8 @@ classes.
 
 from __future__ import annotations
 
+from typing import Any
+
 from msgspec import UNSET, UnsetType, field
 
 from proconsul.domain.base import GoStruct, Int64, Uint64
@@ -25,6 +27,10 @@ class QueryOptions(GoStruct, frozen=True, gc=False):
     must_revalidate: bool = False
     stale_if_error_ns: Int64 = 0
     filter: str = ""
+
+    def options(self) -> dict[str, Any]:
+        """Returns only the options of a request, for another query that is made on its behalf."""
+        return {name: getattr(self, name) for name in QueryOptions.__struct_fields__}
 
 
 class WriteRequest(GoStruct, frozen=True, gc=False):

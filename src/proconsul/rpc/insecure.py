@@ -20,7 +20,9 @@ from proconsul.rpc.dialer import TYPE_BYTE_TLS_INSECURE, Destination, DialStage,
 from proconsul.rpc.server_session import Dispatch
 from proconsul.rpc.table import UnknownMethod
 
-METHODS = frozenset({"AutoConfig.Request", "AutoEncrypt.Sign", "AgentCA.Renew"})
+METHODS = frozenset(
+    {"AutoConfig.Request", "AutoConfig.InitialConfiguration", "AutoEncrypt.Sign", "AgentCA.Renew"}
+)
 REQUEST_BYTES_MAX = 64 * 1024
 """Callers are not authenticated yet, and a signing request with a token needs only a few KB."""
 RESPONSE_BYTES_MAX = 4 * 1024 * 1024

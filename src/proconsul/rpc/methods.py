@@ -33,6 +33,7 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.config_entries import messages as ce
 from proconsul.domain.discovery_chain import types as dc
 from proconsul.domain.held_certificates import Census
+from proconsul.domain.initial_config import InitialRequest, InitialResponse
 from proconsul.domain.nearest import Neighbor
 from proconsul.domain.removal import Removal, RemovalRequest
 from proconsul.rpc.table import (
@@ -118,6 +119,14 @@ SESSION_RENEW = _write("Session.Renew", ss.SessionSpecificRequest, ss.IndexedSes
 INTERNAL_NODE_INFO = Method("Internal.NodeInfo", o.NodeSpecificRequest, c.IndexedNodeDump)
 INTERNAL_NODE_DUMP = Method("Internal.NodeDump", o.DCSpecificRequest, c.IndexedNodeDump)
 INTERNAL_SERVICE_DUMP = Method("Internal.ServiceDump", o.ServiceDumpRequest, c.ServiceDump)
+# Only the agents of Consul read these three responses, for its user interface.
+INTERNAL_CATALOG_OVERVIEW = Method("Internal.CatalogOverview", o.DCSpecificRequest, dict[str, Any])
+INTERNAL_SERVICE_TOPOLOGY = Method(
+    "Internal.ServiceTopology", o.ServiceSpecificRequest, dict[str, Any]
+)
+INTERNAL_GATEWAY_INTENTIONS = Method(
+    "Internal.GatewayIntentions", mr.IntentionQueryRequest, dict[str, Any]
+)
 INTERNAL_CERTIFICATES = Method("Internal.Certificates", o.DCSpecificRequest, Census, _DC)
 COORDINATE_UPDATE = _write("Coordinate.Update", co.CoordinateUpdateRequest, Empty)
 COORDINATE_LIST_NODES = Method("Coordinate.ListNodes", o.DCSpecificRequest, co.IndexedCoordinates)
@@ -257,6 +266,9 @@ CONNECT_CA_SIGN_INTERMEDIATE = _write("ConnectCA.SignIntermediate", ca.CASignReq
 # Consul forwards it over an insecure connection. Here the server itself asks the leader to sign.
 AUTO_CONFIG_ENROL = _write("AutoConfig.Enrol", AutoConfigRequest, ClientSettings)
 AUTO_CONFIG_REQUEST = _write("AutoConfig.Request", AutoConfigRequest, ClientSettings, _HERE)
+AUTO_CONFIG_INITIAL = _write(
+    "AutoConfig.InitialConfiguration", InitialRequest, InitialResponse, _HERE
+)
 AUTO_ENCRYPT_SIGN = _write("AutoEncrypt.Sign", ca.CASignRequest, ca.SignedResponse, _HERE)
 CATALOG_GATEWAY_SERVICES = Method(
     "Catalog.GatewayServices", o.ServiceSpecificRequest, gw.IndexedGatewayServices

@@ -6,13 +6,16 @@ from typing import Any
 
 from proconsul.domain import catalog as c
 from proconsul.domain import options as o
+from proconsul.domain.mesh_requests import IntentionQueryRequest
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
+from proconsul.rpc.overviews import count_by_health, intentions_behind, topology
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.filtering import allowed_instances, visible_part
+from proconsul.runtime.scheduler import run_steps
+from proconsul.server.acl.filtering import allowed_instances, require, visible_part
 from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import ScanResult
-from proconsul.server.reads import Scanner
+from proconsul.server.reads import RequestError, Scanner
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, filter_rows, map_rows
 
@@ -81,10 +84,43 @@ class Internal:
                 changed.append(row)
         return {"nodes": changed, "versions": versions}
 
+    async def overview(self, request: o.DCSpecificRequest, call: Call) -> dict[str, Any]:
+        require(call.authorizer.operator_read())
+        return await run_steps(count_by_health((await self.node_dump(request, call)).dump or ()))
+
+    async def gateway_intentions(
+        self, request: IntentionQueryRequest, _call: Call
+    ) -> dict[str, Any]:
+        entries = (request.match and request.match.entries) or ()
+        if len(entries) != 1:
+            raise RequestError(f"Expected 1 gateway name, got {len(entries)}")
+        out = await intentions_behind(self._context.call, entries[0].name, request.options())
+        return {"Intentions": out.intentions, "Index": out.index, "KnownLeader": out.known_leader}
+
+    async def service_topology(
+        self, request: o.ServiceSpecificRequest, call: Call
+    ) -> dict[str, Any]:
+        require(call.authorizer.service_read(request.service_name))
+        out, protocol, edges = await topology(
+            self._context.call,
+            request.service_name,
+            request.options() | {"datacenter": self._context.datacenter},
+            default_allows=self._context.config.acl.allows_calls_by_default,
+        )
+        found: dict[str, Any] = {"MetricsProtocol": protocol}
+        for title, rows in edges.items():
+            found[f"{title}s"] = [instance for row in rows for instance in row.instances]
+            found[f"{title}Decisions"] = {row.service: row.decision for row in rows}
+            found[f"{title}Sources"] = {row.service: row.source for row in rows}
+        return {"ServiceTopology": found, "Index": out.index, "KnownLeader": out.known_leader}
+
     def endpoints(self) -> list[Endpoint]:
         """The part of `Internal` that is about the catalog."""
         return [
             Endpoint(methods.INTERNAL_NODE_INFO, Cost.ROWS, self.node_info),
             Endpoint(methods.INTERNAL_NODE_DUMP, Cost.ROWS, self.node_dump),
             Endpoint(methods.INTERNAL_SERVICE_DUMP, Cost.ROWS, self.service_dump),
+            Endpoint(methods.INTERNAL_CATALOG_OVERVIEW, Cost.ROWS, self.overview),
+            Endpoint(methods.INTERNAL_GATEWAY_INTENTIONS, Cost.ROWS, self.gateway_intentions),
+            Endpoint(methods.INTERNAL_SERVICE_TOPOLOGY, Cost.ROWS, self.service_topology),
         ]

@@ -19,7 +19,7 @@ from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.resolve import central_upstreams, resolve
 from proconsul.domain.mesh_requests import IntentionMatchEntry, ServiceConfigRequest
 from proconsul.domain.mesh_rules import allowed_destinations
-from proconsul.domain.options import QueryOptions, ServiceSpecificRequest
+from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.envoy.names import is_valid_sni
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
@@ -91,9 +91,8 @@ class VirtualIPs:
         self, request: ServiceSpecificRequest, call: Call, *, external: bool = False
     ) -> IndexedServiceList:
         """Returns the same for Consul's proxies: the services in the mesh, or those with a `Destination`."""
-        options = {name: getattr(request, name) for name in QueryOptions.__struct_fields__}
         found = await self.upstreams(
-            v.ImplicitUpstreamsRequest(service_name=request.service_name, **options), call
+            v.ImplicitUpstreamsRequest(service_name=request.service_name, **request.options()), call
         )
         names = (
             row.settings.destination_name

@@ -24,6 +24,7 @@ from proconsul.server.config_entries.admission import require_for_entries
 from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import ScanResult
 from proconsul.server.reads import RequestError, Scanner, refuse
+from proconsul.state import virtual_ips
 from proconsul.state.watch import QueryResult
 
 
@@ -54,6 +55,9 @@ class DiscoveryChain:
             ranking = store.metadata.get(RANKING)
             watch = found.watch.merged(store.connect.config().watch).merged(ranking.watch)
             index = max(found.index, ranking.index, store.connect.trust_domain_index)
+            if request.evaluate_in_partition is not UNSET:
+                addresses = store.virtual_ips_version()
+                index, watch = max(index, addresses.index), watch.merged(addresses.watch)
             entries = ChainEntries.of(store.config_entries.find)
             if request.without_nearest:
                 entries = replace(entries, failover=lambda _service: None)
@@ -82,6 +86,14 @@ class DiscoveryChain:
             ),
             entries,
         )
+        if compiled.partition and (
+            row := virtual_ips.find(self._context.store.tables, request.name)
+        ):
+            compiled = replace(
+                compiled,
+                auto_virtual_ips=[row.address],
+                manual_virtual_ips=list(row.manual_ips or ()),
+            )
         return {"chain": compiled}
 
     def refuse_if_disabled(self, request: DiscoveryChainRequest) -> DiscoveryChainRequest:

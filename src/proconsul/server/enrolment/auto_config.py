@@ -52,8 +52,10 @@ class AutoConfig:
         earlier = self._context.store.acl.token_by_secret(request.earlier_token).value
         secret = request.earlier_token if introduced_node(earlier) == request.node else ""
         needs_token = self._context.config.acl.enabled and not secret
+        is_proven = bool(secret) and not request.node_id  # the clients of Consul send no node ID
         if any(
-            row.is_server or (row.is_alive and (needs_token or row.node_id != request.node_id))
+            row.is_server
+            or (row.is_alive and not is_proven and (needs_token or row.node_id != request.node_id))
             for row in site.holders
         ):
             raise DomainError(f"another node is named {request.node}: choose another node_name")

@@ -9,8 +9,10 @@ from typing import TYPE_CHECKING
 
 from proconsul.domain import invitations as inv
 from proconsul.domain.auto_config import AutoConfigRequest, ClientSettings
+from proconsul.domain.connect import CASignRequest
 from proconsul.domain.enrolment import Enrolment, EnrolmentRefusedError, Site, SiteRequest
 from proconsul.domain.errors import DomainError
+from proconsul.domain.initial_config import InitialRequest, InitialResponse
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
@@ -50,6 +52,24 @@ class _Endpoints:
                 f"this server is in {self._context.datacenter}: correct the setting datacenter"
             )
         return await self._context.call(methods.AUTO_CONFIG_ENROL, request)
+
+    async def initial_settings(self, request: InitialRequest, call: Call) -> InitialResponse:
+        """Does the same for a client of Consul, which gets its certificate in the same response."""
+        acl = self._context.config.acl
+        if not acl.allows_calls_by_default and not (acl.enabled and acl.default_policy == "deny"):
+            raise DomainError(
+                "a client of Consul cannot receive default_intention_policy, and would allow all calls: "
+                "run proconsul on it, or let ACLs deny by default"
+            )
+        datacenter, signed = request.datacenter or self._context.datacenter, None
+        ours = AutoConfigRequest(datacenter, request.node, "", request.jwt, request.earlier_token)
+        settings = await self.request_settings(ours, call)
+        if request.csr:
+            signing = CASignRequest(
+                datacenter=datacenter, csr=request.csr, token=settings.agent_token
+            )
+            signed = await self._context.call(methods.AUTO_ENCRYPT_SIGN, signing)
+        return InitialResponse(settings, signed)
 
     async def enrol_client(self, request: AutoConfigRequest, _call: Call) -> ClientSettings:
         if self._auto_config is None:
@@ -157,6 +177,12 @@ def enrolment(
                 methods.AUTO_CONFIG_REQUEST,
                 Cost.SIGNING,
                 handlers.request_settings,
+                needs_token=False,
+            ),
+            Endpoint(
+                methods.AUTO_CONFIG_INITIAL,
+                Cost.SIGNING,
+                handlers.initial_settings,
                 needs_token=False,
             ),
             Endpoint(methods.ENROLMENT_ROOTS, Cost.POINT, handlers.roots, needs_token=False),

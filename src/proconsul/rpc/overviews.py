@@ -1,0 +1,153 @@
+"""Composes the overviews of Consul's user interface from ordinary reads with the caller's token.
+
+Our agents do so themselves, which works with all servers. Our servers do it for the agents of Consul
+(agent/consul/internal_endpoint.go). A blocking query waits for the first read.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from proconsul.domain import catalog as c
+from proconsul.domain import mesh_requests as mesh
+from proconsul.domain.intention import WILDCARD, IndexedIntentions, Intention
+from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest, ServiceSpecificRequest
+from proconsul.rpc import methods
+from proconsul.rpc.caller import RpcCaller
+from proconsul.runtime.scheduler import run_steps
+from proconsul.util.steps import Steps, filter_rows
+
+
+class Edge(NamedTuple):
+    """A service that calls another one, or is called by it."""
+
+    service: str
+    instances: list[c.CheckServiceNode]
+    source: str
+    """Where the relation is known from."""
+    decision: dict[str, bool]
+
+
+def count_by_health(dump: Iterable[c.NodeInfo]) -> Steps[dict[str, list[dict[str, Any]]]]:
+    """Counts the nodes, the instances of each service, and the checks of each name."""
+    nodes, services, checks = (defaultdict[str, Counter[str]](Counter) for _ in range(3))
+    for node in dump:
+        states = defaultdict[str, set[str]](set)
+        for check in node.checks or ():
+            states[check.service_id].add(check.status)
+            checks[check.name][check.status] += 1
+        nodes[""][_worst(states[""])] += 1
+        for service in node.services or ():
+            services[service.service][_worst(states[""] | states[service.id])] += 1
+        yield
+    tables = {"Nodes": nodes, "Services": services, "Checks": checks}
+    return {title: [*map(_counts, sorted(table.items()))] for title, table in tables.items()}
+
+
+def _worst(states: set[str]) -> str:
+    return next((state for state in (c.CRITICAL, c.WARNING) if state in states), c.PASSING)
+
+
+def _counts(row: tuple[str, Counter[str]]) -> dict[str, Any]:
+    name, states = row
+    counts = {state.title(): states[state] for state in (c.PASSING, c.WARNING, c.CRITICAL)}
+    return {**({"Name": name} if name else {}), "Total": states.total(), **counts}
+
+
+async def intentions_behind(
+    call: RpcCaller, gateway: str, options: dict[str, Any]
+) -> IndexedIntentions:
+    """Returns the intentions for the services behind a gateway. `options` are those of a query."""
+    out = await call(methods.INTENTION_LIST, DCSpecificRequest(**options))
+    behind = await _behind(call, gateway, options | {"min_query_index": 0})
+    wanted = behind and behind | {WILDCARD}
+    rows = filter_rows(out.intentions or (), lambda row: row.destination_name in wanted)
+    return replace(out, intentions=await run_steps(rows))
+
+
+async def _behind(call: RpcCaller, gateway: str, where: dict[str, Any]) -> set[str]:
+    out = await call(
+        methods.CATALOG_GATEWAY_SERVICES, ServiceSpecificRequest(service_name=gateway, **where)
+    )
+    return {row.service.name for row in out.services or ()}
+
+
+async def topology(
+    call: RpcCaller, name: str, options: dict[str, Any], *, default_allows: bool
+) -> tuple[c.ServiceDump, str, dict[str, list[Edge]]]:
+    """Returns the first read, the service's protocol, and its edges by `Upstream` and `Downstream`."""
+    out = await call(methods.INTERNAL_SERVICE_DUMP, ServiceDumpRequest(**options))
+    where = options | {"min_query_index": 0, "filter": ""}
+    instances, called, callers = await run_steps(
+        _registered(out.nodes or (), name, where["datacenter"])
+    )
+    if name in instances and instances[name][0].service.kind == c.INGRESS_GATEWAY:
+        called |= await _behind(call, name, where)
+    chain = (
+        await call(methods.DISCOVERY_CHAIN_GET, mesh.DiscoveryChainRequest(name=name, **where))
+    ).chain
+    edges = {}
+    for title, side, declared in (
+        ("Upstream", "source", called),
+        ("Downstream", "destination", callers),
+    ):
+        deciding = await _intentions(call, where, name, side)
+        allowed = {other for other, row in deciding.items() if row.action != "deny"}
+        edges[title] = [
+            Edge(
+                other,
+                instances[other],
+                "proxy-registration" if other in declared else "specific-intention",
+                _decision(deciding.get(other) or deciding.get(WILDCARD), default=default_allows),
+            )
+            for other in sorted((declared | allowed) & instances.keys())
+        ]
+    return out, chain.protocol if chain else "tcp", edges
+
+
+def _registered(
+    instances: Iterable[c.CheckServiceNode], name: str, datacenter: str
+) -> Steps[tuple[dict[str, list[c.CheckServiceNode]], set[str], set[str]]]:
+    """Returns all services, the local upstreams of one, and the services that have it as an upstream."""
+    services, called, callers = defaultdict[str, list[c.CheckServiceNode]](list), set(), set()
+    for row in instances:
+        services[row.service.service].append(row)
+        owner = row.service.proxy.destination_service_name
+        for upstream in row.service.proxy.upstreams or ():
+            if (
+                upstream.datacenter in {"", datacenter}
+                and upstream.destination_type != "prepared_query"
+            ):
+                if owner == name:
+                    called.add(upstream.destination_name)
+                if upstream.destination_name == name:
+                    callers.add(owner)
+        yield
+    return services, called, callers
+
+
+async def _intentions(
+    call: RpcCaller, where: dict[str, Any], name: str, side: str
+) -> dict[str, Intention]:
+    """Returns the intentions that decide for a service on one side, by the name on their other side."""
+    match = mesh.IntentionQueryMatch(side, [mesh.IntentionMatchEntry("default", name)])
+    request = mesh.IntentionQueryRequest(match=match, **where)
+    out = await call(methods.INTENTION_MATCH, request)
+    deciding: dict[str, Intention] = {}
+    for row in (out.matches and out.matches[0]) or ():
+        if WILDCARD not in deciding:  # a wildcard hides all of lower precedence
+            deciding.setdefault(row.destination_name if side == "source" else row.source_name, row)
+    return deciding
+
+
+def _decision(row: Intention | None, *, default: bool) -> dict[str, bool]:
+    return {
+        "DefaultAllow": default,
+        "Allowed": row.action == "allow" if row else default,
+        "HasPermissions": bool(row and row.permissions),
+        "HasExact": row is not None and WILDCARD not in {row.source_name, row.destination_name},
+    }
