@@ -578,6 +578,8 @@ class ServiceDump(IndexedCheckServiceNodes, frozen=True, gc=False):
 
     versions: dict[str, tuple[int, int]] | None = None
     """With `mesh_since`: the index and the number of instances of each service, changed or not."""
+    gateways: list[Any] | UnsetType | None = UNSET
+    """The `GatewayService` rows, for the user interface of today's Consul."""
 
 
 class DatacenterIndexedCheckServiceNodes(QueryMeta, frozen=True, gc=False):

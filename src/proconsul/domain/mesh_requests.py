@@ -105,3 +105,5 @@ class DiscoveryChainRequest(QueryOptions, frozen=True, gc=False):
     """Ignores `service-failover` entries, which would rename the clusters of hand-written Envoy JSON."""
     evaluate_in_partition: str | UnsetType = UNSET
     """Callers that send this field, even if it is empty, get today's form of the chain."""
+    any_form: bool | UnsetType = UNSET
+    """Asks for today's form if the datacenter follows the rules of Consul 1.16."""

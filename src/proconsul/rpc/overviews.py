@@ -96,7 +96,9 @@ async def topology(
         ("Downstream", "destination", callers),
     ):
         deciding = await _intentions(call, where, name, side)
-        allowed = {other for other, row in deciding.items() if row.action != "deny"}
+        allowed = {
+            other for other, row in deciding.items() if row.permissions or row.action != "deny"
+        }
         edges[title] = [
             Edge(
                 other,

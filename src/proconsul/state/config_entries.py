@@ -31,6 +31,7 @@ from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
+from proconsul.util.unsupported import KINDS as UNSUPPORTED_KINDS
 
 T = TypeVar("T")
 E = TypeVar("E", bound=c.ConfigEntry)
@@ -165,6 +166,11 @@ class ConfigEntryQueries:
 
     def all(self, kind: str = "") -> QueryResult[list[c.ConfigEntry]]:
         """Returns the entries of one kind, or of all kinds but intentions, sorted by kind and name."""
+        if kind in UNSUPPORTED_KINDS:
+            stored = sorted(map(open_request, self._tables().kept.get(_RECORD, {}).values()))
+            return self._result(
+                kind, [opaque(kind, struct, []) for _, own, struct in stored if own == kind]
+            )
         kinds = {kind} if kind else c.ENTRY_TYPES.keys() - {c.SERVICE_INTENTIONS}
         rows = self._tables().config_entries
         keys = sorted(key for key in rows if key[0] in kinds)

@@ -30,6 +30,7 @@ from proconsul.state import (
     connect,
     coordinates,
     federation,
+    gateways,
     intention_migration,
     intentions,
     kept,
@@ -204,6 +205,7 @@ def _system_metadata(tx: Transaction, request: SystemMetadataRequest) -> object:
     result = system_metadata.apply(tx, request)
     if tx.t.has_current_rules and not had_current_rules:
         connect.adopt_current_rules(tx)
+        gateways.mark_destinations(tx)
     return result
 
 

@@ -204,6 +204,12 @@ def _destination_written(tx: Transaction, name: str, index: int) -> None:
             _put(tx, _from_wildcard(row, name, _DESTINATION), index)
 
 
+def mark_destinations(tx: Transaction) -> None:
+    """Completes the rows from before the rules of Consul 1.16, whose terminating gateways need the kind."""
+    for name in sorted(destinations(tx.t)):
+        _set_service_kind(tx, name, _service_kind(tx.t, name), tx.index)
+
+
 def _destination_vanished(tx: Transaction, name: str) -> None:
     has_instances = go_lower(name) in tx.t.service_names
     if tx.t.has_current_rules:

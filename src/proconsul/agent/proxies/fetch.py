@@ -21,6 +21,7 @@ from proconsul.domain.acl.requests import ACLTokenGetRequest
 from proconsul.domain.acl.types import ID_SECRET
 from proconsul.domain.config_entries import kinds
 from proconsul.domain.config_entries.destination import DestinationConfig
+from proconsul.domain.discovery_chain.compile import with_stable_hash
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.errors import QUERY_NOT_FOUND
 from proconsul.domain.gateways import GatewayService
@@ -132,9 +133,10 @@ async def chain(
     response = await query.next(methods.DISCOVERY_CHAIN_GET, replace(overrides, name=service))
     if response.chain is None:
         raise ProconsulError("the response has no discovery chain")
-    if not (response.chain.nodes or {})[response.chain.start_node].routes:
-        return response.chain
-    return await compute(partial(usable_chain, response.chain, shares_routes=shares_routes))
+    found = with_stable_hash(response.chain, overrides, query.datacenter)
+    if not (found.nodes or {})[found.start_node].routes:
+        return found
+    return await compute(partial(usable_chain, found, shares_routes=shares_routes))
 
 
 async def gateway_mode(query: ProxyQuery, kind: str, name: str) -> str:

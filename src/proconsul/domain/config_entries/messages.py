@@ -104,6 +104,8 @@ class ConfigEntryRequest(SelfMarshalled, frozen=True, gc=False):
     datacenter: str
     entry: c.ConfigEntry
     token: str = ""
+    dropped: tuple[str, ...] = ()
+    """The fields that a sender has set and `entry` lacks."""
 
     @override
     def to_wire(self) -> bytes:
@@ -115,8 +117,9 @@ class ConfigEntryRequest(SelfMarshalled, frozen=True, gc=False):
     def from_wire(cls, data: bytes | memoryview) -> Self:
         values = _Values(data)
         kind, body = values.string(), decode(values.raw(), _RequestBody)
-        entry = decode(*_packed(kind, body.Entry))
-        return cls(body.Op, body.Datacenter, entry, body.Token)
+        entry, unknown = decode_whole(*_packed(kind, body.Entry))
+        dropped = (path for path in lacking_fields(unknown) if not path.endswith("Partition"))
+        return cls(body.Op, body.Datacenter, entry, body.Token, tuple(dropped))
 
 
 def _message(kind: str, body: _RequestBody) -> bytes:

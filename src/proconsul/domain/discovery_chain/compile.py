@@ -6,6 +6,7 @@ overrides, and converts the result to the form for clients (`agent/consul/discov
 
 from __future__ import annotations
 
+from itertools import product
 from typing import TypeAlias
 
 from msgspec import UNSET
@@ -33,6 +34,7 @@ from proconsul.domain.discovery_chain.graph import (
 )
 from proconsul.domain.discovery_chain.nearest import add_nearest
 from proconsul.domain.fields import Later
+from proconsul.domain.mesh_requests import DiscoveryChainRequest
 from proconsul.util.goquote import go_quote
 
 CONNECT_TIMEOUT_NS = 5_000_000_000
@@ -283,6 +285,29 @@ def _customization(request: t.CompileRequest, entries: t.ChainEntries, graph: Gr
         timeout_ns if timeout_ns > 0 and any(map(has_other_timeout, targets)) else 0,
     )
     return customization_hash(*used) if any(used) else ""
+
+
+def with_stable_hash(
+    chain: t.CompiledDiscoveryChain, request: DiscoveryChainRequest, datacenter: str
+) -> t.CompiledDiscoveryChain:
+    """Removes the gateway mode from the hash if all targets are in `datacenter`, where it has no effect.
+
+    Only today's form counts it there. Clusters would be renamed, and their connections closed, whenever
+    an agent moves between a server of Consul and one of ours.
+    """
+    if chain.partition and all(
+        row.datacenter == datacenter for row in (chain.targets or {}).values()
+    ):
+        for used in product(
+            ("", request.override_protocol), (0, request.override_connect_timeout_ns)
+        ):
+            if chain.customization_hash == customization_hash(
+                request.override_mesh_gateway.mode, *used
+            ):
+                return replace(
+                    chain, customization_hash=customization_hash("", *used) if any(used) else ""
+                )
+    return chain
 
 
 _OFFSET, _PRIME, _MASK = 0xCBF29CE484222325, 0x100000001B3, (1 << 64) - 1

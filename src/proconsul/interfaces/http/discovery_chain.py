@@ -56,7 +56,7 @@ async def _read_overridden(api: HttpApi, req: ApiRequest, options: dict[str, Any
 
 def _read(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> HandlerResult:
     request = DiscoveryChainRequest(
-        name=req.rest, evaluate_in_datacenter=req.first("compile-dc"), **options
+        name=req.rest, evaluate_in_datacenter=req.first("compile-dc"), any_form=True, **options
     )
 
     def render(out: DiscoveryChainResponse) -> Response:

@@ -67,7 +67,17 @@ class Internal:
                 index, rows, watch = yield from catalog.mesh_dump(readable=readable)
             rows = yield from allowed_instances(rows, authorizer)
             rows = yield from wanted.select(rows)
-            fields = {"nodes": rows} if since is None else self._changes(rows, since)
+            fields: dict[str, Any] = (
+                {"nodes": rows} if since is None else self._changes(rows, since)
+            )
+            if kind is None and request.peer_name == "":  # only today's Consul sends this field
+                fields["gateways"] = []
+                for name in sorted({row.service.service for row in rows if row.service.is_gateway}):
+                    links = self._context.store.gateways.services_of(name).value
+                    fields["gateways"] += (
+                        row for row in links if authorizer.service_read(row.service.name)
+                    )
+                    yield
             return QueryResult(index, fields, watch)
 
         return await self._scanner.scan("ServiceDump", request, call, query, c.ServiceDump)

@@ -55,7 +55,7 @@ class DiscoveryChain:
             ranking = store.metadata.get(RANKING)
             watch = found.watch.merged(store.connect.config().watch).merged(ranking.watch)
             index = max(found.index, ranking.index, store.connect.trust_domain_index)
-            if request.evaluate_in_partition is not UNSET:
+            if self._partition(request):
                 addresses = store.virtual_ips_version()
                 index, watch = max(index, addresses.index), watch.merged(addresses.watch)
             entries = ChainEntries.of(store.config_entries.find)
@@ -64,6 +64,10 @@ class DiscoveryChain:
             return QueryResult(index, self._compiled(request, entries), watch)
 
         return await self._scanner.scan("Get", request, call, query, DiscoveryChainResponse)
+
+    def _partition(self, request: DiscoveryChainRequest) -> str:
+        is_usual = request.any_form and self._context.store.tables.has_current_rules
+        return "default" if is_usual or request.evaluate_in_partition is not UNSET else ""
 
     def _compiled(self, request: DiscoveryChainRequest, entries: ChainEntries) -> dict[str, Any]:
         config = self._context.store.connect.config().value
@@ -82,7 +86,7 @@ class DiscoveryChain:
                 override_protocol=request.override_protocol,
                 override_connect_timeout_ns=request.override_connect_timeout_ns,
                 ranking=self._context.store.metadata.get(RANKING).value or (),
-                partition="" if request.evaluate_in_partition is UNSET else "default",
+                partition=self._partition(request),
             ),
             entries,
         )

@@ -18,6 +18,7 @@ from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries import messages as ce
 from proconsul.domain.config_entries.entry import ConfigEntryError
 from proconsul.domain.config_entries.forms import make
+from proconsul.domain.config_entries.opaque import OpaqueEntry
 from proconsul.domain.config_entries.resolve import resolve
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.intention_entries import for_consul
@@ -46,10 +47,12 @@ from proconsul.server.config_entries.intentions import (
 from proconsul.server.config_entries.replication import replicator
 from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import ScanResult
-from proconsul.server.reads import RequestError, Scanner, read, refuse, select_rows
+from proconsul.server.reads import RequestError, Scanner, meta, read, refuse, select_rows
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.intention_migration import migrated_entries
 from proconsul.state.watch import QueryResult
+from proconsul.util import unsupported
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, filter_rows
 
 
@@ -101,6 +104,11 @@ class ConfigEntries:
 
     def refuse_unreadable(self, request: ce.ConfigEntryRequest) -> ce.ConfigEntryRequest:
         """Refuses entries that Consul's servers cannot read. Followers do so too, since Consul may lead."""
+        for path in request.dropped:
+            reason = next(
+                filter(None, map(unsupported.explain_field, path.split("."))), "remove it"
+            )
+            raise RequestError(f"proconsul does not have the field {path[:200]}: {reason}")
         if self._context.config.identity.is_primary:
             refuse_beside_consul(self._context, request.entry.KIND)
         return request
@@ -138,6 +146,15 @@ class ConfigEntries:
         return ce.ConfigEntryDeleteResponse()
 
     async def get(self, request: m.ConfigEntryQuery, call: Call) -> ce.ConfigEntryResponse:
+        if (
+            request.kind in unsupported.KINDS
+        ):  # Consul's agents still use what its servers have stored
+            require(OpaqueEntry(request.kind, request.name).can_read(call.authorizer))
+            listed = await self.list(request, call)
+            named = (row for row in listed.entries if go_lower(row.name) == go_lower(request.name))
+            return ce.ConfigEntryResponse(
+                entry=next(named, None), **meta(self._context, listed.index)
+            )
         try:
             wanted = make(request.kind, request.name)
         except ConfigEntryError as error:
@@ -154,7 +171,7 @@ class ConfigEntries:
 
     async def list(self, request: m.ConfigEntryQuery, call: Call) -> ce.IndexedConfigEntries:
         kind = request.kind
-        if kind and kind not in c.ENTRY_TYPES:
+        if kind and kind not in c.ENTRY_TYPES and kind not in unsupported.KINDS:
             raise RequestError(f"invalid config entry kind: {kind}")
 
         # A caller may be Consul 1.8, so it gets a later kind only if it names it.

@@ -250,7 +250,10 @@ class Intentions:
         match = request.match
         if match is None or match.type not in {ixn.MATCH_SOURCE, ixn.MATCH_DESTINATION}:
             raise RequestError("must specify a match type of source or destination")
-        entries = match.entries or []
+        # The agents of today's Consul leave the namespace empty.
+        entries = [
+            replace(row, namespace=row.namespace or "default") for row in match.entries or ()
+        ]
         require(all(call.authorizer.intention_read(entry.name) for entry in entries))
 
         def query() -> Steps[ScanResult]:
@@ -293,10 +296,12 @@ class Intentions:
             raise RequestError(f"unsupported SourceType: {go_quote(query.source_type)}")
         to = query.destination_name
         require(call.authorizer.service_read(to))
-        entry = m.IntentionMatchEntry(query.destination_namespace, to)
+        entry = m.IntentionMatchEntry(query.destination_namespace or "default", to)
         found = (await run_steps(self._context.store.intentions.all())).value
         for intention in found.matching(ixn.MATCH_DESTINATION, entry):
-            decision = ixn.decides(intention, query.source_namespace, query.source_name)
+            decision = ixn.decides(
+                intention, query.source_namespace or "default", query.source_name
+            )
             if decision is not None:
                 return ixn.IntentionQueryCheckResponse(decision)
         return ixn.IntentionQueryCheckResponse(self._context.config.acl.allows_calls_by_default)

@@ -91,7 +91,13 @@ async def delete_row(
     api: HttpApi, req: ApiRequest, method: Method, request: Any, noun: str
 ) -> Response:
     """Deletes a row, which errors call `noun`. Servers give an empty response if it did not exist."""
-    if not await api.agent.rpc(method, request):
+    try:
+        deleted = await api.agent.rpc(method, request)
+    except ProconsulError as error:
+        if f"does not exist: {ACL_NOT_FOUND}" not in str(error):  # today's Consul says so instead
+            raise
+        deleted = False
+    if not deleted:
         raise HttpError(404, f"Cannot find {noun} to delete")
     return api.json(req, True)
 
