@@ -22,7 +22,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_sta
 from wake_commands import REQUESTS, RULES, Command, commands, of
 from wake_examples import FILLED
 from wake_queries import BLOCKING, FIELDS
-from wake_watchers import WRITE_S, WatchedServer
+from wake_watchers import RESTORE_S, WRITE_S, WatchedServer
 
 from proconsul.domain.messages import MessageType as Type
 from proconsul.testing.virtual_time import VirtualTimeLoop
@@ -80,6 +80,12 @@ class BlockingQueries(RuleBasedStateMachine):
     @rule(command=commands(*(type_ for type_ in REQUESTS if not type_.name.startswith("ACL"))))
     def change_any_rows(self, command: Command) -> None:
         self._write(command)
+
+    @rule(command=commands(Type.REGISTER, Type.DEREGISTER))
+    def lose_a_response_to_the_client(self, command: Command) -> None:
+        self.server.client.loses_response = True
+        self.server.commit(command)
+        self.runner.run(self.server.check(RESTORE_S))
 
     def save(self) -> None:
         self.backup = self.server.save()

@@ -30,11 +30,12 @@ def _key(subject: Subject, row: Any) -> Any:
 
 
 class Subscribers:
-    def __init__(self, http: HttpInMemory, scope: TaskScope, token: str) -> None:
+    def __init__(
+        self, http: HttpInMemory, publisher: EventPublisher, scope: TaskScope, token: str
+    ) -> None:
         self._http, self._token = http, token
-        self.publisher = EventPublisher(http.context.store, http.tokens, lambda: True)
+        self.publisher = publisher
         self._rows: dict[Subject, dict[Any, Any]] = {subject: {} for subject in SUBJECTS}
-        _ = scope.spawn("subscribers' tokens", self.publisher.watch_tokens())
         for subject in SUBJECTS:
             _ = scope.spawn("subscriber", self._follow(subject, self._rows[subject]))
 

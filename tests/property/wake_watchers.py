@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from http_in_memory import HttpInMemory
 from msgspec.structs import asdict, replace
+from views_in_memory import ClientInMemory
 from wake_commands import IDS, Command
 from wake_queries import BLOCKING, FIELDS, PATHS
 from wake_subscribers import Subscribers
@@ -21,6 +22,7 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.messages import MessageType as Type
+from proconsul.rpc.methods import HEALTH_SERVICE_NODES
 from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError
@@ -32,6 +34,7 @@ _CACHED = {
     for kind in vars(cache_types).values()
     if isinstance(kind, cache_types.CacheType) and kind.blocking
 }
+_WATCHERS = ("watcher", "agent's cache", "watcher of a view", "stale watcher of a view")
 Call = Callable[[Any], Awaitable[Any]]
 
 
@@ -47,6 +50,7 @@ async def result_of(call: Call, request: Any) -> Result:
         fields = asdict(await call(request))
     except ProconsulError as error:
         return Result(0, str(error))
+    del fields["last_contact_ns"]
     fields.pop("versions", None)  # these are indexes too, and may rise without a change
     return Result(fields.pop("index"), fields)
 
@@ -88,7 +92,8 @@ class WatchedServer:
             CacheOptions(),
             self._authorizer,
         )
-        self._subscribers = Subscribers(http, self._scope, self._token)
+        self.client = ClientInMemory(http, self._scope)
+        self._subscribers = Subscribers(http, self.client.publisher, self._scope, self._token)
         self._queries = [
             (method, method.request(**{"datacenter": "dc1", "token": self._token, **fields}))
             for method in BLOCKING
@@ -109,6 +114,9 @@ class WatchedServer:
             return (await self._cache.get(_CACHED[method], request))[0]
 
         direct = partial(self._http.core.rpc, method)
+        if method is HEALTH_SERVICE_NODES:
+            views = self.client.views
+            return [direct, cached, views.read, lambda r: views.read(replace(r, allow_stale=True))]
         return [direct, cached] if method in _CACHED else [direct]
 
     async def _authorizer(self, token: str) -> Authorizer | None:
@@ -182,8 +190,15 @@ class WatchedServer:
         await self._subscribers.check()
         self._results = await self._read_all()
         for query, group, fresh in zip(self._queries, self._watchers, self._results, strict=True):
-            for watcher, what in zip(group, ("watcher", "agent's cache"), strict=False):
+            for watcher, what in zip(group, _WATCHERS, strict=False):
                 assert watcher.result.content == fresh.content, f"the {what} is stale: {query}"
+            if query[0] is HEALTH_SERVICE_NODES:
+                found = self.client.views.try_read(replace(query[1], allow_stale=True))
+                if found is not None:
+                    assert found.nodes == fresh.content["nodes"], f"the view is stale: {query}"
+                    assert found.index <= fresh.raft_index, "an index may also rise without a change"
+                elif self._token == "management" and not query[1].ingress:
+                    raise AssertionError(f"there is no view: {query}")
 
     async def _check_response_cache(self) -> None:
         for path in PATHS:

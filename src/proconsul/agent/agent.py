@@ -144,6 +144,7 @@ class Agent:
             self.metrics,
             self.settings.cache,
             self.access.try_authorizer,
+            core.views,
         )
         leaves = LeafManager(
             identity.datacenter, core.call, self.cache, self.scope, self._rng, self._clock.wall

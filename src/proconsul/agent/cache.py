@@ -25,7 +25,8 @@ import msgspec
 from msgspec import Struct
 
 from proconsul.agent.cache_entries import CacheEntries, CacheEntry, request_bytes
-from proconsul.agent.cache_types import CacheType
+from proconsul.agent.cache_types import HEALTH_SERVICES, CacheType
+from proconsul.agent.views.health import HealthViews
 from proconsul.cluster.rate import RateLimiter
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.errors import ACL_NOT_FOUND, DomainError, is_permission_denied
@@ -84,9 +85,11 @@ class Cache:
         metrics: Metrics,
         options: CacheOptions,
         resolve: ResolveAuthorizer,
+        views: HealthViews | None = None,
     ) -> None:
+        """The health of services gets entries only if `views` cannot serve it."""
         self._rpc, self._scope, self._rng, self._metrics = rpc, scope, rng, metrics
-        self._resolve = resolve
+        self._resolve, self._views = resolve, views
         self._options = options
         self._entries = CacheEntries()
         self._sweep: asyncio.TimerHandle | None = None
@@ -109,6 +112,21 @@ class Cache:
         A `min_query_index` waits for a newer response, for `max_query_time_ns` at most (0: for ever). The
         wait also ends if the rows change under the same index, and after `AHEAD_S` if the index is lower.
         """
+        return await self._from_view(kind, request) or await self._from_entry(kind, request)
+
+    async def _from_view(self, kind: CacheType, request: Any) -> tuple[Any, CacheMeta] | None:
+        if self._views is None or kind is not HEALTH_SERVICES:
+            return None
+        found = await self._views.read_cached(request, await self._resolve(request.token))
+        if found is None:
+            return None
+        response, age_s = found
+        missed = "miss_block" if request.min_query_index else "miss_new"
+        outcome = missed if age_s is None else "hit"
+        self._metrics.incr(f"consul.consul.cache.{kind.name}.{outcome}", 1)
+        return response, CacheMeta(age_s is not None, age_s or 0.0, response.index)
+
+    async def _from_entry(self, kind: CacheType, request: QueryOptions) -> tuple[Any, CacheMeta]:
         key = kind.key(request)
         loop = asyncio.get_running_loop()
         wait_ns = request.max_query_time_ns

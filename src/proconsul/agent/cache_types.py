@@ -101,7 +101,7 @@ DISCOVERY_CHAIN = CacheType(
     methods.DISCOVERY_CHAIN_GET,
     (
         "name", "evaluate_in_datacenter", "evaluate_in_namespace", "override_mesh_gateway",
-        "override_protocol", "override_connect_timeout_ns",
+        "override_protocol", "override_connect_timeout_ns", "evaluate_in_partition",
     ),
     may_read=lambda authorizer, request: authorizer.service_read(request.name),
 )  # fmt: skip

@@ -10,9 +10,10 @@ import asyncio
 import logging
 import random
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import TYPE_CHECKING, Any, cast
 
 from proconsul.acl.remote_rows import Environment
 from proconsul.acl.resolver import TokenResolver
@@ -20,18 +21,21 @@ from proconsul.acl.token_rows import NothingKnown
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.certificates import Use, agent_certificate
 from proconsul.agent.config import ClientConfig
+from proconsul.agent.views.health import HealthViews
 from proconsul.cluster.pools import make_pool
 from proconsul.cluster.role_hints import FETCH_S, RoleHints
 from proconsul.cluster.router import AREA_LAN, Router
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.tags import client_tags, lan_merge
+from proconsul.cluster.versions import serves_views
 from proconsul.domain import errors
 from proconsul.domain.base import encode
 from proconsul.domain.definitions import DefinitionError
 from proconsul.domain.operator import SnapshotRequest, SnapshotResponse
 from proconsul.domain.promotion import RolesRequest
 from proconsul.domain.roles import Promotion
+from proconsul.domain.subscriptions import UNSUPPORTED, ChannelRequest
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.transport import SocketTransport
@@ -67,6 +71,7 @@ REJOIN_S = 1.0
 REJOINS_MAX = 16
 """About this many clients of a datacenter try to rejoin a failed server in each `REJOIN_S`."""
 LAN_SNAPSHOT = "serf/local.snapshot"
+_HEALTH: Method = methods.HEALTH_SERVICE_NODES
 
 
 class ClientCore:
@@ -102,6 +107,12 @@ class ClientCore:
         self._role_hints = RoleHints(self._fetch_primary)
         self._promotion = Promotion()
         self.acl = self._token_resolver()
+        self.views: HealthViews | None = None
+        if config.use_views:
+            fetch = partial(self._ask_servers, methods.HEALTH_SERVICE_NODES)
+            self.views = HealthViews(
+                identity.datacenter, self._send_for_views, fetch, self._scope, config.blocking
+            )
 
     def _lan_pool(self) -> GossipPool:
         config = self.config
@@ -164,6 +175,8 @@ class ClientCore:
     async def _measure(self) -> None:
         while True:
             self.lan.measure()
+            if self.views is not None:
+                self.metrics.gauge("consul.streaming.views", self.views.count)
             await asyncio.sleep(MEASURE_S)
 
     async def _rebalance(self) -> None:
@@ -206,7 +219,33 @@ class ClientCore:
                     self.router.remove_server(AREA_LAN, server)
         self.on_lan_event(event)
 
-    async def call(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
+    def call(
+        self, method: Method[RequestT, ResponseT], request: RequestT
+    ) -> Coroutine[Any, Any, ResponseT]:
+        """Returns the response from a view if the request allows that, or else from a server."""
+        if self.views is not None and method is _HEALTH:
+            return cast("Coroutine[Any, Any, ResponseT]", self.views.read(cast("Any", request)))
+        return self._ask_servers(method, request)
+
+    async def _send_for_views(
+        self, method: Method[ChannelRequest, ResponseT], request: ChannelRequest, deadline: float
+    ) -> ResponseT:
+        datacenter = self.config.identity.datacenter
+        if (server := self.router.find_route(datacenter)) is None:
+            raise errors.NoServersError
+        if not serves_views(server):
+            raise RemoteError(UNSUPPORTED)
+        try:
+            body = await self.pool.rpc(server.destination, method.name, encode(request), deadline)
+        except ProconsulError as error:
+            if request.datacenter == datacenter and may_repeat(method, error):
+                self._failed(server, method, error)
+            raise
+        return await decode_response(method, body)
+
+    async def _ask_servers(
+        self, method: Method[RequestT, ResponseT], request: RequestT
+    ) -> ResponseT:
         """Returns the response of a server. Tries others for as long as `rpc_hold_timeout`.
 
         A query does not block again after a failure: the next server may have been restored from a backup,
@@ -260,19 +299,19 @@ class ClientCore:
         """Does the same as `call`, which counts every call against `limits.rpc_rate`."""
         return await self.call(method, request)
 
-    @staticmethod
-    def try_rpc(_method: Method[RequestT, ResponseT], _request: RequestT) -> None:
-        """Nothing is known without asking a server."""
-        return
+    def try_rpc(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT | None:
+        """Returns the response if a current view has it."""
+        if self.views is None or method is not _HEALTH:
+            return None
+        return cast("ResponseT | None", self.views.try_read(cast("Any", request)))
 
     def counts_calls(self) -> bool:
         """Returns True if `limits.rpc_rate` is set."""
         return self.limit.is_set
 
-    @staticmethod
-    def contact_if_unchanged(_dependencies: Dependencies) -> None:
-        """Nothing is answered from our own state."""
-        return
+    def contact_if_unchanged(self, dependencies: Dependencies) -> tuple[bool, int] | None:
+        """Returns the age of the views. The server ends or replaces a view whose permissions change."""
+        return None if self.views is None else self.views.contact(dependencies.request.datacenter)
 
     @staticmethod
     def state_version() -> None:

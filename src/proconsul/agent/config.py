@@ -14,6 +14,7 @@ from proconsul.agent.checks.probes import AgentTls, GrpcProbe
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.pools import GossipSettings
 from proconsul.domain.catalog import Locality
+from proconsul.rpc.blocking import BlockingLimits
 from proconsul.util import defaults
 from proconsul.util.section import Section
 
@@ -74,3 +75,7 @@ class ClientConfig(Struct, frozen=True):
     auto_encrypt: bool = False
     """The CA and the certificate come from the servers and not from files."""
     rpc_hold_s: float = defaults.RPC_HOLD_S
+    use_views: bool = True
+    """`use_streaming_backend`."""
+    blocking: BlockingLimits = field(default_factory=BlockingLimits)
+    """For the blocking queries that views serve."""

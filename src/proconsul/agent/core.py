@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from proconsul.acl.resolver import TokenResolver
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.certificates import Use
+from proconsul.agent.views.health import HealthViews
 from proconsul.cluster.router import Router
 from proconsul.domain.operator import SnapshotRequest, SnapshotResponse
 from proconsul.gossip.pool import GossipPool, PoolEvent
@@ -38,6 +39,8 @@ class AgentCore(Protocol):
     acl: TokenResolver
     limit: CallLimit
     """Counts the calls that HTTP and DNS clients cause (`limits.rpc_rate`)."""
+    views: HealthViews | None
+    """None on servers, and without `use_streaming_backend`."""
     lan: GossipPool
     wan: GossipPool | None
     """None on clients, and on servers of a single datacenter."""
@@ -87,7 +90,7 @@ class AgentCore(Protocol):
         ...
 
     def state_version(self) -> int | None:
-        """Changes whenever a response of `try_rpc` may change; None if `try_rpc` never answers."""
+        """Changes whenever a response of `try_rpc` may change; None on a client, where each view has one."""
         ...
 
     async def snapshot(

@@ -10,6 +10,7 @@ from typing import Any
 
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.certificates import Use, agent_certificate, mesh_certificates
+from proconsul.agent.views.health import HealthViews
 from proconsul.domain.catalog import SERF_CHECK_ID
 from proconsul.gossip.pool import PoolEvent
 from proconsul.rpc.dependencies import Dependencies
@@ -39,6 +40,7 @@ class ServerCore:
         )  # fmt: skip
         self.lan, self.wan, self.federation = server.lan, server.wan, server.federation
         self.on_lan_event: Callable[[PoolEvent], None] = lambda _event: None
+        self.views: HealthViews | None = None
         self._request_limits = server.routes.request_limits
         self.start, self.leave, self.aclose = server.start, server.leave, server.aclose
         self.call, self.snapshot = server.call, server.snapshots.snapshot

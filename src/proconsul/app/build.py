@@ -22,6 +22,7 @@ from proconsul.domain.json_decode import decode_service_definition, decode_struc
 from proconsul.domain.operator import AutopilotConfig
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.raft.core.types import Config as RaftConfig
+from proconsul.rpc.blocking import BlockingLimits
 from proconsul.rpc.limits import Rates
 from proconsul.runtime.workers import load
 from proconsul.server.config import ServerConfig
@@ -170,6 +171,8 @@ def client_config(config: AgentConfig) -> ClientConfig:
         data_dir=data_dir(config),
         rejoin_after_leave=config.rejoin_after_leave,
         auto_encrypt=config.auto_encrypt.tls,
+        use_views=config.use_streaming_backend,
+        blocking=BlockingLimits(config.http.default_query_time_s, config.http.max_query_time_s),
         rpc_hold_s=config.rpc_hold_timeout_s,
     )
 

@@ -104,7 +104,7 @@ _GENERAL = {
     "central_service_config": "EnableCentralServiceConfig",
     **dict.fromkeys((
         "auto_reload_config", "config_entries", "federation_state_prune_interval_s",
-        "grpc_keepalive_interval_s", "grpc_keepalive_timeout_s", "primary_gateways",
+        "grpc_keepalive_interval_s", "grpc_keepalive_timeout_s", "primary_gateways", "use_streaming_backend",
     ), ""),
 }  # fmt: skip
 """Irregular names. The last ones are not shown, or in another form."""

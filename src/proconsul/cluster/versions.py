@@ -74,6 +74,11 @@ def needs_intention_entries(server: ServerMeta) -> bool:
     return not server.is_proconsul and level_of(server) >= Level.CONSUL_1_9
 
 
+def serves_views(server: ServerMeta) -> bool:
+    """Returns True if a server may know `Subscription.Poll`. Consul would log each attempt as an error."""
+    return server.is_proconsul
+
+
 def explain_no_vote(server: ServerMeta) -> str:
     """Returns the log message about a server that may not vote."""
     edition = "Consul Enterprise" if server.is_enterprise else "Consul"

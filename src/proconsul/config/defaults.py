@@ -38,6 +38,7 @@ def default_source() -> ConfigSource:
         "datacenter": "dc1",
         "default_query_time": defaults.QUERY_S,
         "disable_remote_exec": True,
+        "use_streaming_backend": True,
         "domain": f"{defaults.DOMAIN}.",
         "federation_state_prune_interval": defaults.FEDERATION_PRUNE_S,
         "enable_central_service_config": True,

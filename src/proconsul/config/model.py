@@ -396,6 +396,7 @@ class AgentConfig(Section, frozen=True, kw_only=True):
     discovery_max_stale_s: float
     translate_wan_addrs: bool
     disable_remote_exec: bool
+    use_streaming_backend: bool
     enable_debug: bool
     auto_reload_config: bool
     enable_ui: bool

@@ -25,7 +25,6 @@ UNSUPPORTED: dict[str, str] = {
 """Keys that are refused if they request something, with the remedy."""
 
 _CONSOLE = "the console shows only the metrics of the servers"
-_BLOCKING = "changes are followed by blocking queries"
 _METRIC_NAMES = "metrics have the names of Consul 1.8"
 _VOTES = "a feature of Consul Enterprise: every server has a vote"
 _UPGRADES = "a feature of Consul Enterprise: autopilot treats all servers alike"
@@ -40,7 +39,6 @@ WITHOUT_EFFECT: dict[str, str] = {
     "license_path": "no licence is needed",
     "peering": "datacenters are connected by WAN federation, not by cluster peering",
     "raft_logstore": "Raft's log has a store of its own",
-    "use_streaming_backend": _BLOCKING,
     "rpc": "servers always accept subscriptions",
     "reporting": "nothing is reported to HashiCorp",
     "cloud": "the agent does not connect to HashiCorp's cloud",

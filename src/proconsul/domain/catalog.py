@@ -458,6 +458,10 @@ class CheckServiceNode(GoStruct, frozen=True, gc=False):
         return address or self.node.best_address(wan=wan), port
 
     @property
+    def is_passing(self) -> bool:
+        return all(check.status == PASSING for check in self.checks or ())
+
+    @property
     def is_critical(self) -> bool:
         return any(check.status == CRITICAL for check in self.checks or ())
 

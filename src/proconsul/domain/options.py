@@ -42,6 +42,9 @@ class WriteRequest(GoStruct, frozen=True, gc=False):
 class QueryMeta(GoStruct, frozen=True, gc=False):
     """The common part of all answers to reads. `last_contact_ns` is the age of a follower's data."""
 
+    BACKEND = b"blocking-query"
+    """The value of `X-Consul-Query-Backend`."""
+
     index: Int64 = 0
     last_contact_ns: Int64 = 0
     known_leader: bool = False
@@ -103,6 +106,12 @@ class ServiceSpecificRequest(QueryOptions, frozen=True, gc=False):
     """Asks `Health.ServiceNodes` where DNS should fail over to. Consul ignores it."""
     service_kind: str | UnsetType = UNSET
     peer_name: str | UnsetType = UNSET
+
+    def wanted_tags(self) -> list[str]:
+        """Returns the tags that an instance must have. Old clients send a single tag."""
+        if not self.tag_filter:
+            return []
+        return [self.service_tag] if self.service_tag else list(self.service_tags or ())
 
 
 class ServiceDumpRequest(QueryOptions, frozen=True, gc=False):

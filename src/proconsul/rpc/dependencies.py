@@ -11,11 +11,18 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, Protocol
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.rpc.table import Method
-from proconsul.state.watch import Watch
+
+
+class Validator(Protocol):
+    """The watch of a query on a server, or the version of a view on a client."""
+
+    def is_current(self, index: int | None, /) -> bool:
+        """Returns True if the query would give the same value with the same `index` now."""
+        ...
 
 
 class Dependencies:
@@ -28,7 +35,7 @@ class Dependencies:
     method: Method
     request: Any
     authorizer: Authorizer
-    watch: Watch
+    watch: Validator
     index: int | None
     """The index of the response; None if it also depends on rows that the watch does not know."""
 
@@ -50,13 +57,13 @@ class Dependencies:
         datacenter = getattr(request, self.method.datacenter_field, "")
         return self.method.name, datacenter, request.allow_stale, request.token, id(self.authorizer)
 
-    def read(self, watch: Watch, index: int | None) -> None:
+    def read(self, watch: Validator, index: int | None) -> None:
         """Notes the watch of a query and the index of its response."""
         self._watches += 1
         self.watch, self.index = watch, index
 
     def called(self, method: Method, request: Any, authorizer: Authorizer) -> None:
-        """Notes a call that this server has answered from its own state."""
+        """Notes a call that this agent has answered from its own state or from a view."""
         self._calls += 1
         self.method, self.request, self.authorizer = method, request, authorizer
 

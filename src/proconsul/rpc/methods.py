@@ -23,6 +23,7 @@ from proconsul.domain import options as o
 from proconsul.domain import prepared_query as q
 from proconsul.domain import promotion as p
 from proconsul.domain import session as ss
+from proconsul.domain import subscriptions as sub
 from proconsul.domain import virtual_ips as vip
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
@@ -104,6 +105,8 @@ HEALTH_SERVICE_CHECKS = Method(
 HEALTH_SERVICE_NODES = Method(
     "Health.ServiceNodes", o.ServiceSpecificRequest, c.IndexedCheckServiceNodes
 )
+SUBSCRIPTION_POLL = Method("Subscription.Poll", sub.ChannelRequest, sub.ChannelEvents)
+SUBSCRIPTION_CHANGE = Method("Subscription.Change", sub.ChannelRequest, bool)
 KVS_APPLY = _write("KVS.Apply", kv.KVSRequest, bool, **_VALUES)
 KVS_GET = Method("KVS.Get", kv.KeyRequest, kv.IndexedDirEntries)
 KVS_LIST = Method("KVS.List", kv.KeyRequest, kv.IndexedDirEntries)

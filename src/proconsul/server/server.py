@@ -225,7 +225,6 @@ class Server:
         await bootstrap_alone(self.config, self.raft, self._scope)
         await self.network.start(self._scope, self.port.limiter)
         _ = self._scope.supervise("roles", self.context.roles.follow_log)
-        _ = self._scope.supervise("subscribers", self.publisher.watch_tokens)
         _ = self._scope.spawn("quorum", self._leave_if_refused())
         _ = self._scope.supervise("metrics", self._measure)
         _ = self._scope.supervise(

@@ -8,6 +8,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
+from proconsul.cluster.versions import serves_views
 from proconsul.server.acl.endpoints import access_control
 from proconsul.server.agent_ca.endpoints import agent_ca
 from proconsul.server.ca.endpoints import certificate_authority
@@ -30,6 +31,7 @@ from proconsul.server.removal.endpoints import removal
 from proconsul.server.replication.endpoints import replication
 from proconsul.server.reports.endpoints import ReportRelay, reports
 from proconsul.server.sessions.endpoints import sessions
+from proconsul.server.streaming.endpoints import streaming
 from proconsul.server.subsystem import Subsystem
 
 if TYPE_CHECKING:
@@ -54,6 +56,12 @@ def subsystems(server: Server) -> list[Subsystem]:
         virtual_ips(context),
         key_value_store(context),
         sessions(context),
+        streaming(
+            context,
+            server.publisher,
+            lambda datacenter: all(map(serves_views, network.router.servers(datacenter))),
+            server.routes.is_local_token,
+        ),
         prepared_queries(context, server.acl, datacenters),
         federation_states(context, server.federation_port),
     ]

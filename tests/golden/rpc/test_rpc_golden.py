@@ -28,6 +28,8 @@ MAP_HEADS = {bytes((head,)) for head in (*range(0x80, 0x90), 0xDE, 0xDF)}
 ELSEWHERE = {
     "Internal.FederationSurvey",
     "Status.Clock",
+    "Subscription.Change",
+    "Subscription.Poll",
     "Status.DialBack",
     "Internal.ServerDetails",
     "Internal.NearestDatacenters",

@@ -1,4 +1,7 @@
-"""A cache of encoded answers, which are valid until the next commit and for at most a second.
+"""A cache of encoded answers.
+
+On a server, they are valid until the next commit and for at most a second. On a client, they are valid for
+as long as the views that they were made from are current.
 
 The most frequent questions come again within moments. An answer without a random choice is stored as
 bytes. If an answer is chosen from equivalent addresses, all of them are stored, and each client gets
@@ -8,6 +11,7 @@ and because the zone's serial number is the time.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -15,15 +19,16 @@ from proconsul.agent.agent import Agent
 from proconsul.interfaces.dns.reply import DnsReply
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.interfaces.dns.srv_pool import SrvPool, srv_pool
+from proconsul.rpc.dependencies import Dependencies
 from proconsul.util.clock import Rng
 from proconsul.wire import dns
 
-ENTRIES_MAX = 1024
+ENTRIES_MAX = 8192
 REQUEST_BYTES_MAX = 512
 """Answers to longer questions are not stored."""
 POOL_MAX = 1024
 """Larger pools take too long to encode, and choosing a few records from them is quick anyway."""
-BYTES_MAX = 4 << 20
+BYTES_MAX = 16 << 20
 """The limit of all entries together, as clients choose how many questions they ask."""
 _NAME = dns.HEADER_BYTES - 2
 """The position of the question's name in a stored answer."""
@@ -38,6 +43,14 @@ class Pool(NamedTuple):
     records: list[bytes]
     held: int
     tail: bytes
+
+
+class _Entry(NamedTuple):
+    answer: bytes | Pool | SrvPool | None
+    """None marks a question that came once, and whose answer is too expensive to be stored for that."""
+    size: int
+    views: list[Dependencies]
+    expires_at: float
 
 
 class AnswerCache:
@@ -58,13 +71,13 @@ class AnswerCache:
         self._rng, self._clock = rng, clock
         self._version: tuple[int | None, int, str] = (-1, 0, "")
         """The state for which the answers are valid: see `version`."""
-        self._answers: dict[tuple[bytes, bool], bytes | Pool | SrvPool | None] = {}
-        """None marks a question that came once, and whose answer is too expensive to be stored for that."""
+        self._answers: dict[tuple[bytes, bool], _Entry] = {}
         self._free_bytes = BYTES_MAX
 
     def version(self) -> tuple[int | None, int, str]:
         """Returns the version of the state, the second and the token. Answers are valid for these only."""
-        return self._agent.state_version(), int(self._clock()), self._token()
+        state = self._agent.state_version()
+        return state, 0 if state is None else int(self._clock()), self._token()
 
     def get(self, request: bytes, tcp: bool) -> bytes | None:
         """Returns the answer if it is stored and still valid."""
@@ -73,9 +86,14 @@ class AnswerCache:
             self._version, self._free_bytes = version, BYTES_MAX
             self._answers.clear()
             return None
-        found = self._answers.get((question_key(request), tcp))
-        if found is None:
+        entry = self._answers.get((question_key(request), tcp))
+        if entry is None or (found := entry.answer) is None or entry.expires_at <= self._clock():
             return None
+        for view in entry.views:
+            known_leader, age_ns = self._agent.contact_if_unchanged(view) or (False, 0)
+            is_fresh = known_leader and age_ns <= self._settings.max_stale_ns
+            if not is_fresh or not view.watch.is_current(view.index):
+                return None
         if isinstance(found, SrvPool):
             found = found.draw(self._rng)
         elif isinstance(found, Pool):
@@ -87,23 +105,44 @@ class AnswerCache:
         )
 
     def put(
-        self, request: bytes, tcp: bool, reply: DnsReply, answer: bytes, edns: dns.Edns | None
+        self,
+        request: bytes,
+        tcp: bool,
+        reply: DnsReply,
+        answer: bytes,
+        edns: dns.Edns | None,
+        views: list[Dependencies],
     ) -> None:
         """Stores an answer that was made for the current `version`, if other clients may get it, too."""
-        if self._version[0] is None or not reply.is_repeatable or len(request) > REQUEST_BYTES_MAX:
+        if not reply.is_repeatable or len(request) > REQUEST_BYTES_MAX:
             return
+        if self._version[0] is None and not views:
+            return
+        has_serial = reply.authority or reply.question.qtype == dns.SOA
+        expires_at = int(self._clock()) + 1 if has_serial else math.inf
         key = question_key(request), tcp
+        came_before = self._forget(key)
         cached: bytes | Pool | SrvPool | None = answer[2:]
         size = len(answer) + len(request)
         if reply.choices > 1:
             cached = None
             size += len(reply.pool) * _RECORD_BYTES
+            if views and reply.entries is not None:  # they may outlive their view here
+                size += len(reply.entries.all) * _RECORD_BYTES
             is_ready = reply.entries is not None  # other records have to be encoded first
-            if (is_ready or key in self._answers) and size <= self._free_bytes:
+            if (is_ready or came_before) and size <= self._free_bytes:
                 cached = self._pool(reply, answer, tcp, edns)
-        if size <= self._free_bytes and (len(self._answers) < ENTRIES_MAX or key in self._answers):
-            self._free_bytes -= size if cached is not None else len(request)
-            self._answers[key] = cached
+        if size <= self._free_bytes and len(self._answers) < ENTRIES_MAX:
+            entry = _Entry(cached, size if cached is not None else len(request), views, expires_at)
+            self._answers[key] = entry
+            self._free_bytes -= entry.size
+        elif views and self._answers:  # no commit ever empties the cache of a client
+            self._forget(next(iter(self._answers)))
+
+    def _forget(self, key: tuple[bytes, bool]) -> bool:
+        if (entry := self._answers.pop(key, None)) is not None:
+            self._free_bytes += entry.size
+        return entry is not None
 
     def _pool(
         self, reply: DnsReply, answer: bytes, tcp: bool, edns: dns.Edns | None

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from proconsul.agent.agent import Agent
 from proconsul.agent.cache_types import HEALTH_SERVICES, NODE_SERVICES, PREPARED_QUERY, CacheType
+from proconsul.agent.views.health import ViewResponse
 from proconsul.domain import catalog as c
 from proconsul.domain import options as o
 from proconsul.domain.errors import QUERY_NOT_FOUND, is_no_path_to_datacenter
@@ -21,6 +22,7 @@ from proconsul.domain.prepared_query import (
 from proconsul.interfaces.dns.questions import NodeLookup, QueryLookup, ServiceQuestion
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.rpc import methods
+from proconsul.rpc.dependencies import Dependencies, collecting
 from proconsul.rpc.table import Method, QueryT, ResponseT, ResultT
 from proconsul.runtime.scheduler import checkpoint
 from proconsul.util.errors import ProconsulError
@@ -72,14 +74,26 @@ class Calls:
 class Lookups:
     """RPCs for one question. With `now` they raise `MustWait` instead of waiting."""
 
-    __slots__ = ("_agent", "_aliases", "_calls", "_settings", "_token", "is_own", "now", "searched")
+    __slots__ = (
+        "_agent",
+        "_aliases",
+        "_calls",
+        "_settings",
+        "_token",
+        "dependencies",
+        "is_own",
+        "now",
+        "searched",
+    )
 
     def __init__(self, calls: Calls, settings: DnsSettings, token: str, *, now: bool) -> None:
         self._calls, self._agent = calls, calls.agent
         self._settings, self._token = settings, token
         self.now = now
         self.is_own = True
-        """True if all results come from the state that `AgentCore.state_version` describes."""
+        """True if all results come from the state that `AgentCore.state_version` describes, or from views."""
+        self.dependencies: list[Dependencies] = []
+        """Those of the results from views."""
         self._aliases = 0
         self.searched: set[str] = set()
         """The other datacenters that have responded during a failover."""
@@ -194,19 +208,33 @@ class Lookups:
         if self._settings.use_cache:
             if self.now:
                 raise MustWait
-            self.is_own = False
             out, _ = await self._agent.cache.get(kind, request)
+            is_from_view = isinstance(out, ViewResponse)
+            own = self._try_call(kind.method, request) if is_from_view else None
+            out, self.is_own = own or out, self.is_own and own is not None
         else:
             out = await self._call(kind.method, request)
         if request.allow_stale:
             if out.last_contact_ns > self._settings.max_stale_ns:
                 out = await self._call(kind.method, replace(request, allow_stale=False))
-            elif out.last_contact_ns > STALE_NS:
+            elif out.last_contact_ns > STALE_NS and not (
+                # The heartbeats of a large datacenter are rarer than that.
+                out.known_leader and isinstance(out, ViewResponse)
+            ):
                 self._agent.metrics.incr("consul.dns.stale_queries")
         return out
 
+    def _try_call(self, method: Method[QueryT, ResponseT], request: QueryT) -> ResponseT | None:
+        if self._agent.state_version() is not None:
+            return self._agent.try_rpc(method, request)
+        with collecting() as dependencies:
+            out = self._agent.try_rpc(method, request)
+        if dependencies.are_complete:
+            self.dependencies.append(dependencies)
+        return out
+
     async def _call(self, method: Method[QueryT, ResponseT], request: QueryT) -> ResponseT:
-        out = self._agent.try_rpc(method, request)
+        out = self._try_call(method, request)
         if out is not None:
             return out
         if self.now:
@@ -214,7 +242,7 @@ class Lookups:
         was_own, self.is_own = self.is_own, False
         out = await self._calls.call(method, request)
         # The wait may have brought the result into our own state.
-        own = self._agent.try_rpc(method, request)
+        own = self._try_call(method, request)
         if own is None:
             return out
         self.is_own = was_own

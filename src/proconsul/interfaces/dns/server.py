@@ -161,7 +161,8 @@ class DnsServer:
         answer = self._encode(message, reply, is_global=is_global)
         is_current = request.lookups.is_own and version == self._cache.version()
         if is_current and reply.rcode != dns.SERVFAIL:
-            self._cache.put(data, request.tcp, reply, answer, message.edns)
+            views = request.lookups.dependencies
+            self._cache.put(data, request.tcp, reply, answer, message.edns, views)
         return answer
 
     async def _resolve_pointer(

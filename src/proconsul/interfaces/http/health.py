@@ -6,8 +6,6 @@ from msgspec.structs import replace
 
 from proconsul.agent.cache_types import HEALTH_SERVICES
 from proconsul.domain.catalog import (
-    PASSING,
-    CheckServiceNode,
     IndexedCheckServiceNodes,
     IndexedHealthChecks,
 )
@@ -90,7 +88,7 @@ def _instances(api: HttpApi, req: ApiRequest, request: ServiceSpecificRequest) -
     def render(out: IndexedCheckServiceNodes) -> Response:
         found = out.nodes or []
         if only_passing:
-            found = [instance for instance in found if _is_passing(instance)]
+            found = [instance for instance in found if instance.is_passing]
         return api.json(req, Rows(found, json_view), api.meta(out, request), cache=True)
 
     return api.query(methods.HEALTH_SERVICE_NODES, request, render, cache=HEALTH_SERVICES)
@@ -98,10 +96,6 @@ def _instances(api: HttpApi, req: ApiRequest, request: ServiceSpecificRequest) -
 
 def _invalid_passing(_: IndexedCheckServiceNodes) -> Response:
     raise bad_request("Invalid value for ?passing")
-
-
-def _is_passing(instance: CheckServiceNode) -> bool:
-    return all(check.status == PASSING for check in instance.checks or ())
 
 
 def leader(api: HttpApi, req: ApiRequest) -> HandlerResult:

@@ -7,7 +7,7 @@ of the token. The headers about the contact to the leader are written anew. Ever
 depends on is part of the request's bytes, or needs a restart to change. Metrics count a repeated response
 like any other.
 
-A response is stored only if it comes from this server's own state, without waiting, and from a single query.
+A response is stored only if it comes from this agent's state or views, without waiting, and from one query.
 Blocking and `consistent` reads never are. A request is stored when it comes for the second time, so that a
 client that sends ever new requests drives out no others.
 """
@@ -28,8 +28,7 @@ from proconsul.agent.agent import Agent
 from proconsul.interfaces.http.responses import contact_head, without_contact
 from proconsul.net.http import Request, RequestHandler, Response
 from proconsul.net.http.batching import REQUEST_BYTES_MAX
-from proconsul.rpc.dependencies import Dependencies, collecting
-from proconsul.state.watch import Watch
+from proconsul.rpc.dependencies import Dependencies, Validator, collecting
 from proconsul.telemetry.recording import MetricsRecording, record_metrics
 
 BYTES_MAX = 32 << 20
@@ -70,7 +69,7 @@ class _Entry(Struct):
     """A response with everything that it depends on."""
 
     family: _Family
-    watch: Watch
+    watch: Validator
     index: int | None
     response: Response
     head: tuple[bytes, bytes]

@@ -22,9 +22,8 @@ _NOT_IN_KEY = frozenset({"index", "wait", "token", "pretty"})
 _CONTACT = re.compile(rb"X-Consul-Knownleader: \w+\r\nX-Consul-Lastcontact: \d+\r\n")
 _META_HEAD = (
     b"%bX-Consul-Index: %d\r\nX-Consul-Knownleader: %b\r\nX-Consul-Lastcontact: %d\r\n"
-    b"X-Consul-Query-Backend: blocking-query\r\n"
+    b"X-Consul-Query-Backend: %b\r\n"
 )
-"""Later versions of Consul may also answer from a stream, and tell which of the two they used."""
 
 
 def meta_head(meta: QueryMeta, consistency: str = "") -> bytes:
@@ -41,6 +40,7 @@ def meta_head(meta: QueryMeta, consistency: str = "") -> bytes:
         meta.index or 1,
         b"true" if meta.known_leader else b"false",
         last_contact_ms,
+        meta.BACKEND,
     )
 
 

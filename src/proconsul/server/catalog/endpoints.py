@@ -34,7 +34,7 @@ from proconsul.server.catalog.central_config import (
 )
 from proconsul.server.catalog.coordinates import Coordinates
 from proconsul.server.catalog.gateways import Gateways
-from proconsul.server.catalog.health import HealthEndpoints, wanted_tags
+from proconsul.server.catalog.health import HealthEndpoints
 from proconsul.server.catalog.internal import Internal
 from proconsul.server.catalog.near import near
 from proconsul.server.catalog.registration import prepared_registration, refuse_repeated_tags
@@ -159,7 +159,7 @@ class Catalog:
         def fetch() -> Steps[QueryResult[list[c.ServiceNode]]]:
             found = yield from catalog.service_nodes(
                 name and visible_name(name, authorizer, catalog.spellings),
-                tags=wanted_tags(request),
+                tags=request.wanted_tags(),
                 address=request.service_address,
                 node_meta=request.node_meta_filters,
                 connect=request.connect,

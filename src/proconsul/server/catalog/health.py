@@ -108,7 +108,7 @@ class HealthEndpoints:
             request.service_name
         ):
             return c.IndexedCheckServiceNodes()
-        tags = wanted_tags(request)
+        tags = request.wanted_tags()
         meta = (request.node_meta_filters or {}).items()
         wanted = await load_filter(request.filter, c.CheckServiceNode)
 
@@ -133,7 +133,7 @@ class HealthEndpoints:
             rows = near(self._context, request.source, rows, lambda row: row.node.node)
             result = QueryResult(index, {"nodes": rows}, watch)
             is_visible = name == request.service_name
-            if request.with_failover and is_visible and not any(map(_is_passing, rows)):
+            if request.with_failover and is_visible and not any(row.is_passing for row in rows):
                 return _with_failover(store, name, result)
             return result
 
@@ -152,10 +152,6 @@ class HealthEndpoints:
         ]
 
 
-def _is_passing(row: c.CheckServiceNode) -> bool:
-    return all(check.status == c.PASSING for check in row.checks or ())
-
-
 def _with_failover(store: Store, service: str, local: ScanResult) -> ScanResult:
     """Adds the datacenters to which DNS fails over. A blocking query also ends when these change."""
     index, _, watch = store.config_entries.get(SERVICE_FAILOVER, service)
@@ -165,10 +161,3 @@ def _with_failover(store: Store, service: str, local: ScanResult) -> ScanResult:
         index, watch = max(index, ranking.index), watch.merged(ranking.watch)
         fields = {**fields, "failover": dns_failover(service, entries, ranking.value or ())}
     return QueryResult(max(index, local.index), fields, watch.merged(local.watch))
-
-
-def wanted_tags(request: o.ServiceSpecificRequest) -> list[str]:
-    """Returns the tags that an instance must have. Old clients send a single tag."""
-    if not request.tag_filter:
-        return []
-    return [request.service_tag] if request.service_tag else list(request.service_tags or ())

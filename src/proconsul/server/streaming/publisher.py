@@ -26,6 +26,7 @@ from proconsul.state.store import Store
 from proconsul.state.watch import Watch
 from proconsul.util.defaults import ANONYMOUS_SECRET
 from proconsul.util.errors import ProconsulError
+from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, filter_rows
 
 SUBSCRIPTIONS_MAX = 262_144
@@ -49,6 +50,8 @@ class Event:
     upserts: list[Any]
     deletes: list[Any]
     """The rows as they were before."""
+    is_shared: bool = field(default=True, compare=False)
+    """False if it was filtered for one subscriber."""
     encodings: dict[str, Any] = field(default_factory=dict, compare=False)
     """A cache for transports. Subscribers that may see all rows get the same event."""
 
@@ -124,12 +127,28 @@ class _Feed:
 class Subscription:
     """One subscriber's position in a subject. Only one task may read it. Call `close` at the end."""
 
-    __slots__ = ("_publisher", "_seen", "authorizer", "feed", "is_resumed", "token", "wake")
+    __slots__ = (
+        "_publisher",
+        "_seen",
+        "authorizer",
+        "feed",
+        "is_resumed",
+        "subject",
+        "token",
+        "wake",
+    )
 
     def __init__(
-        self, publisher: EventPublisher, feed: _Feed, token: str, authorizer: Authorizer
+        self,
+        publisher: EventPublisher,
+        feed: _Feed,
+        subject: Subject,
+        token: str,
+        authorizer: Authorizer,
     ) -> None:
         self._publisher, self.feed, self.token, self.authorizer = publisher, feed, token, authorizer
+        self.subject = subject
+        """As the subscriber spells it, which ACLs depend on. The feed has it in lower case."""
         self._seen: _Version | None = None
         self.is_resumed = False
         """True if the subscriber's index was current. Otherwise, the first event is a snapshot."""
@@ -139,7 +158,7 @@ class Subscription:
     async def resume(self, index: int) -> None:
         """Skips the snapshot if the result still has this index."""
         version = await self.feed.latest()
-        if version.snapshot.index == index and not self.feed.subject.hides_index(self.authorizer):
+        if version.snapshot.index == index and not self.subject.hides_index(self.authorizer):
             self._seen, self.is_resumed = version, True
 
     async def next(self) -> Event:
@@ -165,7 +184,7 @@ class Subscription:
         if old is not None and old.watch.generation != new.watch.generation:
             raise SubscriptionResetError("subscription reset: a snapshot was restored")
         event = await run_steps(self._visible_event(old, new), internal=True)
-        self._seen, subject = new, self.feed.subject
+        self._seen, subject = new, self.subject
         if event.upserts or event.deletes:
             return event
         if subject.hides_index(self.authorizer):
@@ -177,7 +196,7 @@ class Subscription:
         event, replaced = (yield from self.feed.delta(old, new)) if old else (new.snapshot, [])
         if self.authorizer.is_unrestricted():
             return event
-        is_visible = self.feed.subject.visibility(self.authorizer)
+        is_visible = self.subject.visibility(self.authorizer)
         upserts = yield from filter_rows(event.upserts, is_visible)
         deletes = yield from filter_rows(event.deletes, is_visible)
         if len(upserts) == len(event.upserts) and len(deletes) == len(event.deletes):
@@ -185,7 +204,8 @@ class Subscription:
         hidden = yield from filter_rows(
             replaced, lambda pair: is_visible(pair[0]) and not is_visible(pair[1])
         )
-        return Event(event.index, event.is_snapshot, upserts, deletes + [row for row, _ in hidden])
+        deletes += [row for row, _ in hidden]
+        return Event(event.index, event.is_snapshot, upserts, deletes, is_shared=False)
 
     def delivered_rows(self) -> Steps[list[Any] | None]:
         """Returns the rows that the subscriber has, even after a reset; None before its snapshot."""
@@ -225,9 +245,10 @@ class EventPublisher:
         authorizer = await self._resolve(token)
         if self.count >= SUBSCRIPTIONS_MAX:
             raise BusyError(BUSY)
-        if (feed := self._feeds.get(subject)) is None:
-            feed = self._feeds[subject] = _Feed(self._store, subject)
-        subscription = Subscription(self, feed, token, authorizer)
+        key = subject._replace(name=go_lower(subject.name))
+        if (feed := self._feeds.get(key)) is None:
+            feed = self._feeds[key] = _Feed(self._store, key)
+        subscription = Subscription(self, feed, subject, token, authorizer)
         feed.subscriptions[subscription] = None
         self._by_token.setdefault((token, authorizer), set()).add(subscription)
         self.count += 1

@@ -1,0 +1,1 @@
+"""Materialized views of service health on client agents (ADR 27)."""

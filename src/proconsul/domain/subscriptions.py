@@ -1,0 +1,82 @@
+"""The messages of `Subscription.Poll` and `Subscription.Change`, which only proconsul has (ADR 27)."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable
+from enum import IntEnum
+
+from msgspec import Raw
+
+from proconsul.domain.base import GoStruct, Int64
+from proconsul.domain.options import QueryOptions
+
+VIEWS_MAX = 4096
+"""The most views of one client agent."""
+VIEW_BYTES_MAX = 16 << 20
+"""The largest encoded event. Larger results are read by ordinary RPCs."""
+HEARTBEAT_S_MIN, HEARTBEAT_S_MAX = 1.0, 15.0
+UNSUPPORTED = "rpc: can't find service Subscription"
+"""Begins the error of a server without these methods."""
+
+
+class ViewRequest(GoStruct, frozen=True, gc=False):
+    """Subscribes to the instances of a service. `id` is unique within a channel."""
+
+    id: Int64 = 0
+    service: str = ""
+    connect: bool = False
+    token: str = ""
+    digest: str = ""
+    """The `digest_of` the rows that the client has from an earlier channel."""
+
+
+class ChannelRequest(QueryOptions, frozen=True, gc=False):
+    """Changes the subscriptions of a channel. In a poll, `min_query_index` counts the polls from 1."""
+
+    datacenter: str = ""
+    channel: str = ""
+    """A random secret that the client chooses. The first poll opens the channel."""
+    subscribe: list[ViewRequest] | None = None
+    unsubscribe: list[Int64] | None = None
+
+
+class ViewOp(IntEnum):
+    """What an event does to a view."""
+
+    REFUSED = 0
+    """The subscription has ended. An ordinary RPC reports the reason."""
+    SNAPSHOT = 1
+    DELTA = 2
+    """It is also the first event, without rows, if the client's digest was current."""
+
+
+class ViewEvent(GoStruct, frozen=True, gc=False):
+    """The next event of one subscription."""
+
+    id: Int64 = 0
+    op: ViewOp = ViewOp.REFUSED
+    index: Int64 = 0
+    upserts: list[Raw] | None = None
+    """Each is an encoded `CheckServiceNode`."""
+    deletes: list[list[str]] | None = None
+    """Each is a node's name and a service's ID."""
+
+
+class ChannelEvents(GoStruct, frozen=True, gc=False):
+    """The response to a poll. Without events, it is a heartbeat."""
+
+    is_open: bool = False
+    """False if this server does not know the channel, or if a response was lost."""
+    events: list[ViewEvent] | None = None
+    current_ns: Int64 = 0
+    """The client has all changes up to this time after the poll's arrival. A backlog makes it negative."""
+    heartbeat_ns: Int64 = 0
+    """The next poll waits for at most this time."""
+    known_leader: bool = False
+    last_contact_ns: Int64 = 0
+
+
+def digest_of(rows: Iterable[bytes | Raw]) -> str:
+    """Returns a hash of encoded rows. Unlike an index, it also identifies them after a restore."""
+    return hashlib.sha256(b"".join(rows)).hexdigest()[:32]

@@ -1,0 +1,282 @@
+"""`Subscription.*`: carries all subscriptions of a client agent in one long poll (ADR 27).
+
+A channel is the set of these subscriptions. Its events travel only in the responses to its polls, one poll at
+a time, which gives them their order and the server backpressure. An idle subscription has no task or timer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections import OrderedDict
+from collections.abc import Callable
+from contextlib import closing, suppress
+from functools import partial
+
+from msgspec import Raw
+from msgspec.structs import replace
+
+from proconsul.domain import subscriptions as s
+from proconsul.domain.base import encode
+from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.rpc import methods
+from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.clients import BUSY, BusyError
+from proconsul.runtime.scheduler import checkpoint, run_steps
+from proconsul.runtime.time_limit import TimeLimit
+from proconsul.server.context import ServerContext
+from proconsul.server.streaming.publisher import (
+    Event,
+    EventPublisher,
+    Subscription,
+    SubscriptionResetError,
+)
+from proconsul.server.streaming.topics import Subject, Topic
+from proconsul.server.subsystem import Subsystem
+from proconsul.util.errors import ProconsulError
+from proconsul.util.steps import Steps
+
+log = logging.getLogger("proconsul.server")
+
+CHANNELS_MAX = 32_768
+VIEWS_MAX = 262_144
+"""The limit for all channels together, including the views that no poll has subscribed yet."""
+CHANNEL_CHARS, VIEW_CHARS_MAX = 32, 256
+HEARTBEATS_PER_S = 250
+"""With many channels, heartbeats become rarer, so that they use only a few percent of the CPU."""
+IDLE_S = 10.0
+"""A channel is closed if the next poll takes this long to arrive, or up to twice as long."""
+RESPONSE_BYTES, RESPONSE_S = 128 * 1024, 0.5
+"""A response takes no more events once it has this size, or has taken this time."""
+EVENT_S = 2.0
+"""The time limit for one event. Its token may have to be resolved in another datacenter."""
+ENCODING_S = 5.0
+"""How long encoded rows are kept for other subscribers."""
+
+
+class _Channel:
+    """The subscriptions of one client agent."""
+
+    def __init__(self, publisher: EventPublisher) -> None:
+        self._publisher, self._loop = publisher, asyncio.get_running_loop()
+        self.views: dict[int, s.ViewRequest] = {}
+        self._subscriptions: dict[int, Subscription] = {}
+        self.pending = OrderedDict[int, float]()
+        """The views that may have an event, and since when. The oldest is first."""
+        self._woken: asyncio.Future[None] | None = None
+        self.polls, self.heartbeat_s = 0, 0.0
+        self.idle_since = self._loop.time()
+        """Infinite during a poll."""
+
+    def add(self, view: s.ViewRequest) -> None:
+        if self.views.setdefault(view.id, view) is view:
+            self._mark(view.id)
+
+    def remove(self, view_id: int) -> None:
+        self.views.pop(view_id, None)
+        self._unsubscribe(view_id)
+
+    def _unsubscribe(self, view_id: int) -> None:
+        self.pending.pop(view_id, None)
+        if (subscription := self._subscriptions.pop(view_id, None)) is not None:
+            subscription.close()
+
+    def _mark(self, view_id: int) -> None:
+        self.pending.setdefault(view_id, self._loop.time())
+        self._wake()
+
+    def _wake(self) -> None:
+        if self._woken is not None and not self._woken.done():
+            self._woken.set_result(None)
+
+    async def next_events(self) -> list[s.ViewEvent]:
+        """Waits for events until the next heartbeat."""
+        deadline = self._loop.time() + self.heartbeat_s
+        while True:
+            if not self.pending:
+                self._woken = self._loop.create_future()
+                timer = self._loop.call_at(deadline, self._wake)
+                try:
+                    await self._woken
+                finally:
+                    timer.cancel()
+            if not self.pending:
+                return []
+            if (events := await self._collect()) or self._loop.time() >= deadline:
+                return events
+
+    async def _collect(self) -> list[s.ViewEvent]:
+        events, size, until = [], 0, self._loop.time() + RESPONSE_S
+        with closing(TimeLimit(self._loop)) as limit:
+            while self.pending and size < RESPONSE_BYTES and self._loop.time() < until:
+                view = self.views[self.pending.popitem(last=False)[0]]
+                try:
+                    with limit.until(self._loop.time() + EVENT_S):
+                        event = await self._next_event(view)
+                except (ProconsulError, TimeoutError) as error:
+                    log.debug("subscription ended: service=%r error=%r", view.service, error)
+                    self._unsubscribe(view.id)
+                    event = s.ViewEvent(view.id, s.ViewOp.REFUSED)
+                if event is not None:
+                    events.append(event)
+                    size += sum(map(len, event.upserts or ()))
+                if len(self.pending) % 16 == 15:
+                    await checkpoint()
+        return events
+
+    async def _next_event(self, view: s.ViewRequest) -> s.ViewEvent | None:
+        """Subscribes at the first call, and again after a reset."""
+        digest = view.digest
+        if (subscription := self._subscriptions.get(view.id)) is not None:
+            with suppress(SubscriptionResetError):
+                return await self._to_wire(view.id, await subscription.poll())
+            self._unsubscribe(view.id)
+            digest = ""
+        subject = Subject(Topic.CONNECT if view.connect else Topic.HEALTH, view.service)
+        subscription = await self._publisher.subscribe(subject, view.token)
+        if self.views.get(view.id) is not view:
+            subscription.close()
+            return None
+        self._subscriptions[view.id], subscription.wake = subscription, partial(self._mark, view.id)
+        event = await self._to_wire(view.id, await subscription.poll())
+        assert event is not None  # the first one is a snapshot
+        if not event.upserts and subject.hides_index(subscription.authorizer):
+            raise PermissionDeniedError  # proxies recognise a hidden service by the ordinary response
+        if digest and digest == s.digest_of(event.upserts or ()):
+            return s.ViewEvent(view.id, s.ViewOp.DELTA, event.index)
+        return event
+
+    async def _to_wire(self, view_id: int, event: Event | None) -> s.ViewEvent | None:
+        if event is None:
+            return None
+        if (upserts := event.encodings.get("rpc")) is None:
+            upserts = await run_steps(_encode_rows(event))
+            if event.is_shared:
+                event.encodings["rpc"] = upserts
+                self._loop.call_later(ENCODING_S, event.encodings.pop, "rpc", None)
+        deletes = [[row.node.node, row.service.id] for row in event.deletes]
+        op = s.ViewOp.SNAPSHOT if event.is_snapshot else s.ViewOp.DELTA
+        return s.ViewEvent(view_id, op, event.index, upserts, deletes)
+
+
+def _encode_rows(event: Event) -> Steps[list[Raw]]:
+    rows: list[Raw] = []
+    size = 0
+    for row in event.upserts:
+        if "rpc" in event.encodings:  # another subscriber was faster
+            rows = event.encodings["rpc"]
+            break
+        rows.append(Raw(encode(row)))
+        if (size := size + len(rows[-1])) > s.VIEW_BYTES_MAX:
+            raise DomainError(f"the instances have more than {s.VIEW_BYTES_MAX} bytes")
+        yield
+    return rows
+
+
+class Channels:
+    """The channels of one server. Their requests have no token, because each view has its own."""
+
+    def __init__(self, context: ServerContext, publisher: EventPublisher) -> None:
+        self._context, self._publisher = context, publisher
+        self._channels: dict[str, _Channel] = {}
+        self._views = 0
+        self._clock = asyncio.get_running_loop().time
+
+    async def change(self, request: s.ChannelRequest, _call: Call) -> bool:
+        """Adds and removes views. Returns False if the channel is unknown."""
+        if (channel := self._channels.get(request.channel)) is None:
+            return False
+        before, added = len(channel.views), request.subscribe or ()
+        if any(len(view.service + view.token + view.digest) > VIEW_CHARS_MAX for view in added):
+            raise DomainError(f"a subscription may have at most {VIEW_CHARS_MAX} characters")
+        if before + len(added) > 2 * s.VIEWS_MAX or self._views + len(added) > VIEWS_MAX:
+            raise BusyError(BUSY)
+        for view_id in request.unsubscribe or ():
+            channel.remove(view_id)
+        for view in added:
+            channel.add(view)
+        self._views += len(channel.views) - before
+        return True
+
+    async def poll(self, request: s.ChannelRequest, call: Call) -> s.ChannelEvents:
+        """Returns the next events. A poll that fails or is abandoned closes its channel."""
+        arrived, channel = self._clock(), self._channels.get(request.channel)
+        if channel is None and request.min_query_index == 1:
+            channel = self._open(request.channel)
+        if (
+            channel is None
+            or channel.idle_since == math.inf
+            or request.min_query_index != channel.polls + 1
+        ):
+            return s.ChannelEvents(is_open=False)
+        channel.polls, channel.idle_since = channel.polls + 1, math.inf
+        try:
+            await self.change(request, call)
+            events = await channel.next_events()
+        except BaseException:
+            self._close(request.channel)
+            raise
+        now = channel.idle_since = self._clock()
+        spread_s = len(self._channels) / HEARTBEATS_PER_S
+        channel.heartbeat_s = min(max(spread_s, s.HEARTBEAT_S_MIN), s.HEARTBEAT_S_MAX)
+        current_s = next(iter(channel.pending.values()), now) - arrived
+        times_ns = int(current_s * 1e9), int(channel.heartbeat_s * 1e9)
+        return s.ChannelEvents(True, events, *times_ns, *self._context.contact())
+
+    def _open(self, name: str) -> _Channel:
+        if len(name) != CHANNEL_CHARS:
+            raise DomainError(f"the name of a channel must have {CHANNEL_CHARS} characters")
+        if len(self._channels) >= CHANNELS_MAX:
+            raise BusyError(BUSY)
+        channel = self._channels[name] = _Channel(self._publisher)
+        return channel
+
+    def _close(self, name: str) -> None:
+        channel = self._channels.pop(name)
+        self._views -= len(channel.views)
+        for view_id in list(channel.views):
+            channel.remove(view_id)
+
+    async def expire(self) -> None:
+        """Closes the channels that nobody polls, until it is cancelled."""
+        while True:
+            await asyncio.sleep(IDLE_S)
+            for name, channel in list(self._channels.items()):
+                if channel.idle_since + IDLE_S <= self._clock():
+                    self._close(name)
+                    await checkpoint()
+            self._context.metrics.gauge("consul.streaming.subscriptions", self._publisher.count)
+
+
+def streaming(
+    context: ServerContext,
+    publisher: EventPublisher,
+    has_channels: Callable[[str], bool],
+    is_local_token: Callable[[str], bool],
+) -> Subsystem:
+    """All of `Subscription`. `has_channels(datacenter)` is True if all servers there know these methods."""
+
+    def prepare(request: s.ChannelRequest) -> s.ChannelRequest:
+        if request.datacenter in {"", context.datacenter}:
+            return request
+        if not has_channels(request.datacenter):
+            raise DomainError(s.UNSUPPORTED)
+        if not request.subscribe:
+            return request
+        # As for other calls, local tokens do not leave their datacenter.
+        views = [replace(v, token="") if is_local_token(v.token) else v for v in request.subscribe]
+        return replace(request, subscribe=views)
+
+    channels = Channels(context, publisher)
+    return Subsystem(
+        [
+            Endpoint(
+                methods.SUBSCRIPTION_POLL, Cost.ROWS, channels.poll, prepare, needs_token=False
+            ),
+            Endpoint(
+                methods.SUBSCRIPTION_CHANGE, Cost.POINT, channels.change, prepare, needs_token=False
+            ),
+        ],
+        loops={"subscribers' tokens": publisher.watch_tokens, "idle channels": channels.expire},
+    )

@@ -1,0 +1,83 @@
+"""The views, cache and HTTP interface of a client agent, connected to a server in memory by encoded calls."""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import random
+from types import SimpleNamespace
+from typing import Any
+
+from http_in_memory import HttpInMemory
+
+from proconsul.agent.cache import Cache, CacheOptions
+from proconsul.agent.client import ClientCore
+from proconsul.agent.views.health import HealthViews
+from proconsul.domain.acl.authorizer import NOBODY
+from proconsul.domain.base import decode, encode
+from proconsul.domain.subscriptions import ViewEvent
+from proconsul.interfaces.http.response_cache import ResponseCache
+from proconsul.interfaces.http.routes import build_api
+from proconsul.interfaces.http.settings import HttpApiConfig
+from proconsul.rpc import methods
+from proconsul.rpc.errors import DeadlineError
+from proconsul.rpc.table import Call, EndpointTable
+from proconsul.runtime.scope import TaskScope
+from proconsul.server.streaming.endpoints import streaming
+from proconsul.server.streaming.publisher import EventPublisher
+from proconsul.util.errors import ProconsulError
+
+
+class ClientInMemory:
+    def __init__(self, server: HttpInMemory, scope: TaskScope) -> None:
+        self.server, self._scope = server, scope
+        self.publisher = EventPublisher(server.context.store, server.tokens, lambda: True)
+        self.change_server()
+        self.error: ProconsulError | None = None
+        """Fails the calls of channels."""
+        self.is_silent = self.loses_response = False
+        self.fetched: list[Any] = []
+        """The requests that became ordinary RPCs."""
+        self.events: list[ViewEvent] = []
+        core = ClientCore.__new__(ClientCore)  # without its sockets
+        self.views = core.views = HealthViews("dc1", self._send, self._fetch, scope)
+        resolve, metrics = self.publisher.authorizer_of, server.metrics
+        cache = Cache(
+            core.rpc, scope, random.Random(0), metrics, CacheOptions(), resolve, self.views
+        )
+        self.agent: Any = SimpleNamespace(
+            metrics=metrics, rpc=core.rpc, try_rpc=core.try_rpc, cache=cache, counts_calls=bool,
+            contact_if_unchanged=core.contact_if_unchanged, state_version=core.state_version,
+            access=SimpleNamespace(has_been_valid=bool),
+        )  # fmt: skip
+        self.http = copy.copy(server)
+        """Its `ask` and `lookup` go to the client."""
+        api = build_api(self.agent, HttpApiConfig("dc1", "c1", str, acls_enabled=True))
+        self.http.cache = ResponseCache(api, self.agent, str)
+
+    def change_server(self) -> None:
+        """Sends further calls to a server with the same state, which knows no channel."""
+        subsystem = streaming(self.server.context, self.publisher, bool, bool)
+        self._table = EndpointTable(subsystem.endpoints)
+        for name, loop in subsystem.loops.items():
+            _ = self._scope.supervise(name, loop)
+
+    async def _send(self, method: Any, request: Any, deadline: float) -> Any:
+        if self.error is not None:
+            raise self.error
+        request = decode(encode(request), method.request)
+        response = await self._table[method].handler(request, Call(NOBODY, None))
+        if self.is_silent:
+            await asyncio.sleep(deadline - asyncio.get_running_loop().time())
+            raise DeadlineError("no answer before the deadline")
+        if self.loses_response:  # the pool repeats reads
+            self.loses_response = False
+            return await self._send(method, request, deadline)
+        self.events += getattr(response, "events", None) or ()
+        return decode(encode(response), method.response)
+
+    async def _fetch(self, request: Any) -> Any:
+        self.fetched.append(request)
+        if self.is_silent:
+            raise DeadlineError("no answer before the deadline")
+        return await self.server.core.rpc(methods.HEALTH_SERVICE_NODES, request)

@@ -1,0 +1,301 @@
+"""Views and the publisher in virtual time, with default deny. `test_fuzz_wake_ups` generates histories."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import dnslib
+import pytest
+from http_in_memory import HttpInMemory
+from views_in_memory import ClientInMemory
+
+from proconsul.agent.views import health
+from proconsul.domain import catalog as c
+from proconsul.domain import subscriptions
+from proconsul.domain.acl import requests as r
+from proconsul.domain.acl import types as t
+from proconsul.domain.base import raw_bytes
+from proconsul.domain.errors import AclNotFoundError, DomainError, NoLeaderError
+from proconsul.domain.messages import MessageType as Type
+from proconsul.domain.options import ServiceSpecificRequest
+from proconsul.interfaces.dns.server import DnsServer
+from proconsul.interfaces.dns.settings import DnsSettings
+from proconsul.rpc.errors import DeadlineError
+from proconsul.runtime.scope import TaskScope
+from proconsul.server.streaming.endpoints import streaming
+from proconsul.server.streaming.publisher import EventPublisher, SubscriptionResetError
+from proconsul.server.streaming.topics import Subject, Topic
+from proconsul.testing import virtual_time
+from proconsul.util.errors import RemoteError
+from proconsul.wire.gotime import encode_time
+
+ID = "11111111-1111-1111-1111-111111111111"
+WEB = Subject(Topic.HEALTH, "web")
+STALE, CACHED = "/v1/health/service/web?stale", "/v1/health/service/web?cached"
+
+
+class Client(ClientInMemory):
+    """The token `app` may read the services `web*`. One instance of `web` is on `n1`."""
+
+    def __init__(self, scope: TaskScope) -> None:
+        super().__init__(HttpInMemory(acls=True), scope)
+        self.allow(nodes="")
+        self.set_token()
+        self.register("n1")
+
+    def allow(self, *, nodes: str) -> None:
+        rules = f'node_prefix "{nodes}" {{ policy = "read" }} service_prefix "web" {{ policy = "read" }}'
+        policy = t.ACLPolicy(id=ID, name="app", rules=rules)
+        self.server.apply(Type.ACL_POLICY_SET, r.ACLPolicyBatchSetRequest([policy]))
+
+    def set_token(self, **fields: Any) -> None:
+        token = t.ACLToken(accessor_id=ID, secret_id="app", policies=[t.ACLLink(ID)], **fields)
+        self.server.apply(Type.ACL_TOKEN_SET, r.ACLTokenBatchSetRequest([token]))
+
+    def register(self, node: str, service: str = "web", port: int = 80) -> None:
+        row = c.NodeService(id=service, service=service, port=port)
+        request = c.RegisterRequest(node=node, address=f"10.0.0.{node[1:]}", service=row)
+        self.server.apply(Type.REGISTER, request)
+
+    async def read(self, **fields: Any) -> c.IndexedCheckServiceNodes:
+        defaults = {"service_name": "web", "token": "app", "allow_stale": True}
+        return await self.views.read(ServiceSpecificRequest(**(defaults | fields)))
+
+    async def watch(self, **fields: Any) -> asyncio.Task[c.IndexedCheckServiceNodes]:
+        task = asyncio.create_task(self.read(min_query_index=(await self.read()).index, **fields))
+        await asyncio.sleep(3)
+        assert not task.done()
+        return task
+
+
+def nodes(response: c.IndexedCheckServiceNodes) -> list[str]:
+    return [row.node.node for row in response.nodes or ()]
+
+
+def scenario(test: Callable[[Client], Awaitable[None]]) -> Callable[[], None]:
+    async def main() -> None:
+        async with TaskScope("test") as scope:
+            await test(Client(scope))
+            assert not scope.restarts
+
+    return lambda: virtual_time.run(main())
+
+
+@scenario
+async def test_stale_reads_and_watches_need_no_rpc_and_get_only_changed_rows(
+    client: Client,
+) -> None:
+    watch = await client.watch(allow_stale=False)
+    client.register("n0")
+    assert nodes(await watch) == nodes(await client.read()) == ["n0", "n1"]
+    assert [len(event.upserts or ()) for event in client.events] == [1, 1]
+    assert not client.fetched
+
+
+@scenario
+async def test_reads_of_the_leader_that_do_not_wait_see_all_earlier_writes(client: Client) -> None:
+    await client.read()
+    client.register("n2")  # the view gets no time to learn of it
+    for fields in ({}, {"min_query_index": 1}, {"require_consistent": True, "min_query_index": 1}):
+        assert nodes(await client.read(allow_stale=False, **fields)) == ["n1", "n2"]
+    assert len(client.fetched) == 3
+
+
+@scenario
+async def test_a_watch_that_is_ahead_of_the_view_is_left_to_the_servers(client: Client) -> None:
+    await client.read(min_query_index=999)
+    assert [request.min_query_index for request in client.fetched] == [999]
+
+
+@scenario
+async def test_a_watch_of_the_leader_leaves_a_server_that_has_lost_it(client: Client) -> None:
+    watch = await client.watch(allow_stale=False)
+    client.server.is_leader, client.server.age_ns = False, 7_000_000_000
+    with pytest.raises(NoLeaderError):
+        await asyncio.wait_for(watch, 2)
+    stale = await client.read()
+    assert not stale.known_leader
+    assert stale.last_contact_ns > 6_900_000_000
+
+
+@scenario
+async def test_an_invalid_filter_fails_before_the_wait(client: Client) -> None:
+    index = (await client.read()).index
+    with pytest.raises(DomainError):
+        await asyncio.wait_for(client.read(min_query_index=index, filter="Nope == 1"), 1)
+    assert nodes(await client.read(filter="Service.Port == 81")) == []
+
+
+@scenario
+async def test_a_silent_server_shows_in_the_age_and_then_ends_reads(client: Client) -> None:
+    for path in (CACHED, STALE, STALE):
+        await client.http.ask(path, "app")
+    client.is_silent = True
+    await asyncio.sleep(1.5)
+    assert (await client.read()).last_contact_ns == pytest.approx(1.5e9, rel=0.01)
+    assert client.http.lookup(STALE, "app")
+    with pytest.raises(DeadlineError):
+        await client.read(max_stale_duration_ns=10**9)
+    await asyncio.sleep(1)
+    assert not client.http.lookup(STALE, "app")
+    assert (await client.http.ask(STALE, "app")).status == 500
+    await asyncio.sleep(57.5)
+    assert b"Age: 60\r\nX-Cache: HIT" in (await client.http.ask(CACHED, "app")).head
+    assert not len(client.agent.cache)
+    client.allow(nodes="x")
+    assert (await client.http.ask(CACHED, "app")).status == 500
+
+
+@scenario
+async def test_views_move_to_another_server_without_rows_or_wake_ups(client: Client) -> None:
+    watch = await client.watch()
+    client.change_server()
+    await asyncio.sleep(30)
+    assert [bool(event.upserts) for event in client.events] == [True, False]
+    assert (client.publisher.count, watch.done()) == (1, False)
+    client.register("n2")
+    assert nodes(await watch) == ["n1", "n2"]
+
+
+@scenario
+async def test_consuls_servers_get_ordinary_rpcs_until_they_are_replaced(client: Client) -> None:
+    watch = await client.watch()
+    client.error = RemoteError(subscriptions.UNSUPPORTED)
+    assert nodes(await asyncio.wait_for(watch, 2)) == nodes(await client.read()) == ["n1"]
+    assert len(client.fetched) == 2
+    client.error = None
+    await asyncio.sleep(10)
+    assert isinstance(await client.read(), health.ViewResponse)
+
+
+@scenario
+async def test_an_expired_token_loses_its_watches_and_cached_responses(client: Client) -> None:
+    client.set_token(raw_expiration_time=raw_bytes(encode_time(client.server.now_ns + 1)))
+    watch = await client.watch()
+    for path in (CACHED, STALE, STALE):
+        await client.http.ask(path, "app")
+    client.server.now_ns += 10**9
+    with pytest.raises(AclNotFoundError):
+        await asyncio.wait_for(watch, 2)
+    assert not client.http.lookup(STALE, "app")
+    assert (await client.http.ask(CACHED, "app")).status == 403
+
+
+@scenario
+async def test_cached_responses_follow_their_own_view_only(client: Client) -> None:
+    async def addresses() -> list[str]:
+        answer: Any = dns.handle(question, "127.0.0.1", False)
+        data = answer if isinstance(answer, bytes) else await answer
+        return [str(record.rdata) for record in dnslib.DNSRecord.parse(data).rr]
+
+    question = bytes(dnslib.DNSRecord.question("web.service.consul").pack())
+    settings, clock = DnsSettings("dc1", "c1", (b"consul",)), asyncio.get_running_loop().time
+    no_recursor: Any = None
+    dns = DnsServer(
+        client.agent, settings, no_recursor, lambda: "app", random.Random(), clock, clock
+    )
+    for _ in range(2):
+        assert await addresses() == ["10.0.0.1"]
+        assert b"Query-Backend: streaming" in (await client.http.ask(STALE, "app")).head
+    await client.read(service_name="web2")
+    client.register("n3", "web2")
+    await asyncio.sleep(5)
+    assert client.http.lookup(STALE, "app")
+    assert dns._cache.get(question, False)
+    client.register("n2")
+    client.allow(nodes="n2")
+    await asyncio.sleep(0.01)
+    assert not client.http.lookup(STALE, "app")
+    assert await addresses() == ["10.0.0.2"]
+    client.is_silent = True
+    await asyncio.sleep(3)
+    assert not dns._cache.get(question, False)
+
+
+@scenario
+async def test_unread_views_expire_on_both_sides(client: Client) -> None:
+    await asyncio.gather(client.read(), *(client.read(service_name=f"web{n}") for n in range(150)))
+    assert (client.views.count, client.publisher.count, client.fetched) == (151, 151, [])
+    await asyncio.sleep(80)
+    assert (client.views.count, client.publisher.count) == (1, 1)
+    await asyncio.sleep(health.IDLE_S)
+    assert (client.views.count, client.publisher.count) == (0, 0)
+    assert client.views.contact("dc1") is None
+
+
+@pytest.mark.parametrize(
+    ("module", "limit"),
+    [(health, "VIEWS_MAX"), (health, "BYTES_MAX"), (subscriptions, "VIEW_BYTES_MAX")],
+)
+def test_beyond_a_limit_reads_are_ordinary_rpcs(
+    module: object, limit: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def read(client: Client) -> None:
+        await client.read(service_name="web2")
+        assert (nodes(await client.read()), len(client.fetched)) == (["n1"], 1)
+
+    monkeypatch.setattr(module, limit, 1)
+    scenario(read)()
+
+
+@scenario
+async def test_other_datacenters_get_no_local_tokens_and_consul_no_polls(client: Client) -> None:
+    await client.read()
+    subsystem = streaming(client.server.context, client.publisher, "dc2".__eq__, "local".__eq__)
+    views = [subscriptions.ViewRequest(token=token) for token in ("local", "global")]
+    for endpoint in subsystem.endpoints:
+        assert endpoint.prepare is not None
+        sent = endpoint.prepare(subscriptions.ChannelRequest(datacenter="dc2", subscribe=views))
+        assert [view.token for view in sent.subscribe] == ["", "global"]
+        with pytest.raises(DomainError, match="can't find service"):
+            endpoint.prepare(subscriptions.ChannelRequest(datacenter="dc3"))
+
+
+@scenario
+async def test_subscribers_share_events_and_a_slow_one_gets_a_merged_delta(client: Client) -> None:
+    first, second, slow = [await client.publisher.subscribe(WEB, "app") for _ in range(3)]
+    assert await first.next() is await second.next() is await slow.next()
+    for port in range(100):
+        client.register("n2", port=port)
+        assert await first.next() is await second.next()
+    assert [row.service.port for row in (await slow.next()).upserts] == [99]
+    assert await slow.poll() is None
+
+
+@scenario
+async def test_only_an_index_that_still_identifies_the_rows_resumes(client: Client) -> None:
+    async def resumes(index: int) -> bool:
+        return (await client.publisher.subscribe(WEB, "app", index)).is_resumed
+
+    context = client.server.context
+    index = context.index
+    assert (await resumes(index), await resumes(index - 1)) == (True, False)
+    client.allow(nodes="n")
+    assert not await resumes(index)
+    client.register("n2")
+    resumed = await client.publisher.subscribe(WEB, "app", context.index)
+    assert await resumed.poll() is None
+    context.fsm.restore([b"".join(context.fsm.snapshot())])
+    assert not await resumes(context.index)
+    with pytest.raises(SubscriptionResetError, match="restored"):
+        await resumed.next()
+
+
+@scenario
+async def test_a_hidden_service_reveals_neither_its_index_nor_its_changes(client: Client) -> None:
+    client.register("n1", "db")
+    hidden = await client.publisher.subscribe(Subject(Topic.HEALTH, "db"), "app")
+    assert (await hidden.next()).index == 1
+    client.register("n2", "db")
+    assert await hidden.poll() is None
+    assert (await client.read(service_name="db", connect=True)).index == 0
+
+
+@scenario
+async def test_a_server_that_has_not_caught_up_publishes_no_empty_list(client: Client) -> None:
+    publisher = EventPublisher(client.server.context.store, client.server.tokens, lambda: False)
+    with pytest.raises(NoLeaderError):
+        await publisher.subscribe(WEB, "app")
