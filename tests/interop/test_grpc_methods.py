@@ -18,8 +18,9 @@ from rpc_support import NativeDialer, contexts, run
 from proconsul.net.stream import StreamError
 from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc.direct_dialer import DirectDialer
+from proconsul.rpc.grpc_transfer import TRANSFER_LEADER
 from proconsul.server.grpc.messages import NEW_SNAPSHOT
-from proconsul.server.grpc.services import PEERING, SUBSCRIBE, TRANSFER_LEADER
+from proconsul.server.grpc.services import PEERING, SUBSCRIBE
 from proconsul.testing.certs import TestAuthority
 from proconsul.wire.protobuf import ProtoReader
 

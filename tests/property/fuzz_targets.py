@@ -52,11 +52,13 @@ from proconsul.gossip.core.memberlist import MemberlistConfig
 from proconsul.gossip.core.serf import Serf, SerfConfig
 from proconsul.gossip.core.serf.snapshot import parse_address, replay
 from proconsul.interfaces.http.acl import bodies as acl_bodies
+from proconsul.rpc.grpc import GrpcError
 from proconsul.rpc.yamux.core import SessionCore, YamuxConfig
+from proconsul.server.grpc.messages import decode_request as decode_subscription
 from proconsul.state.errors import FsmError
 from proconsul.state.fsm import Fsm
 from proconsul.util import gobase64, goduration
-from proconsul.util.errors import ConfigError
+from proconsul.util.errors import ConfigError, WireError
 from proconsul.util.steps import run_to_completion
 from proconsul.wire import (
     gotime,
@@ -86,6 +88,12 @@ def targets() -> list[Target]:
         *_serf(),
         *_raft(),
         *_rpc(),
+        Target(
+            "grpc.subscribe",
+            decode_subscription,
+            [b"\x08\x01\x52\x05\x0a\x03web"],
+            (WireError, GrpcError),
+        ),
         *_state(),
         *_domain(),
         *_text(),

@@ -196,7 +196,9 @@ class WatchedServer:
                 found = self.client.views.try_read(replace(query[1], allow_stale=True))
                 if found is not None:
                     assert found.nodes == fresh.content["nodes"], f"the view is stale: {query}"
-                    assert found.index <= fresh.raft_index, "an index may also rise without a change"
+                    assert found.index <= fresh.raft_index, (
+                        "an index may also rise without a change"
+                    )
                 elif self._token == "management" and not query[1].ingress:
                     raise AssertionError(f"there is no view: {query}")
 

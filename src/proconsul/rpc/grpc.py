@@ -20,6 +20,7 @@ from h2.connection import H2Connection
 from h2.errors import ErrorCodes
 from h2.exceptions import H2Error
 from h2.settings import SettingCodes, Settings
+from typing_extensions import override
 
 from proconsul.net.stream import PushStream, StreamError, hold_unfinished
 from proconsul.rpc.limits import SharedLimits
@@ -70,15 +71,15 @@ class GrpcError(ProconsulError):
 class _Http2(H2Connection):
     """`h2` visits all streams for each new one, to count them and drop closed ones. This amortizes that."""
 
+    MAX_CLOSED_STREAMS = 1024
     _open = 0
 
     @property
+    @override
     def open_inbound_streams(self) -> int:
         if len(self.streams) > 2 * self._open:
             self._open = super().open_inbound_streams
         return self._open
-
-    MAX_CLOSED_STREAMS = 1024
 
 
 class GrpcCall:
@@ -92,7 +93,7 @@ class GrpcCall:
         self.body = b""
         self.is_received = False
         self.progress = asyncio.Event()
-        """Is set when the request is complete, and when a flow-control window grows."""
+        """Is set when the request is complete, and when the stream's window grows."""
         self.task: asyncio.Task[None] | None = None
         self._has_headers = False
 
@@ -103,7 +104,7 @@ class GrpcCall:
                 await self._wait()
         if len(self.body) > REQUEST_BYTES_MAX:
             raise GrpcError(Status.INVALID_ARGUMENT, f"request exceeds {REQUEST_BYTES_MAX} bytes")
-        if self.body != _frame(message := self.body[_PREFIX_BYTES:]):
+        if self.body != frame(message := self.body[_PREFIX_BYTES:]):
             raise GrpcError(Status.INVALID_ARGUMENT, "send exactly one uncompressed message")
         return message
 
@@ -111,22 +112,21 @@ class GrpcCall:
         """Sends responses as fast as the peer reads them. Raises `TimeoutError` if it stops reading."""
         session, http2 = self._session, self._session.http2
         self._send_headers()
-        rest = memoryview(b"".join(map(_frame, messages)))
+        rest = memoryview(b"".join(map(frame, messages)))
         session.limits.hold_response(self, rest.obj, len(rest))
         try:
             while rest:
                 async with asyncio.timeout(STALL_S):
-                    await session.stream.drain()
+                    await session.writable()
                     while (window := http2.local_flow_control_window(self._id)) <= 0:
-                        session.blocked.add(self)
                         await self._wait()
+                        await session.writable()
                 size = min(window, 16 << 10)  # every peer accepts frames of this size
                 http2.send_data(self._id, bytes(rest[:size]))
                 session.flush()
                 if rest := rest[size:]:
                     await checkpoint()
         finally:
-            session.blocked.discard(self)
             session.limits.unsent.release(self)
 
     def finish(self, status: Status, message: str = "") -> None:
@@ -187,8 +187,7 @@ class GrpcSession:
             client=False, initial_values={SettingCodes.MAX_HEADER_LIST_SIZE: REQUEST_BYTES_MAX}
         )
         self.http2.decoder.max_header_list_size = REQUEST_BYTES_MAX
-        self.blocked: set[GrpcCall] = set()
-        """The calls that wait for a flow-control window."""
+        self._senders, self._window_grew = asyncio.Lock(), asyncio.Event()
         self._calls: dict[int, GrpcCall] = {}
         self._scope = TaskScope("grpc")
         self._held_bytes = self._settings = 0
@@ -204,6 +203,14 @@ class GrpcSession:
             reason = error if isinstance(error, WireError) else type(error).__name__
             log.error("closing a gRPC connection: from=%s error=%s", host_port(address), reason)
             self.flush()
+
+    async def writable(self) -> None:
+        """Waits until the connection can take data. Callers queue, which avoids a thundering herd."""
+        async with self._senders:
+            await self.stream.drain()
+            while self.http2.outbound_flow_control_window <= 0:
+                self._window_grew.clear()
+                await self._window_grew.wait()
 
     def flush(self) -> None:
         """Writes the pending frames. `serve` notices if the connection has failed."""
@@ -257,12 +264,16 @@ class GrpcSession:
                 call.abort()
             case events.WindowUpdated() if call:
                 call.progress.set()
-            case events.WindowUpdated() | events.RemoteSettingsChanged():
-                self._settings += isinstance(event, events.RemoteSettingsChanged)
+            case events.WindowUpdated():
+                self._window_grew.set()
+            case events.RemoteSettingsChanged():
+                self._settings += 1
                 if self._settings > SETTINGS_MAX:
                     raise WireError("too many changes of settings")
-                while self.blocked:
-                    self.blocked.pop().progress.set()
+                for call in self._calls.values():
+                    call.progress.set()
+            case _:
+                pass
 
     def _begin(self, event: events.RequestReceived) -> None:
         metadata = {k.decode("latin-1"): v.decode("latin-1") for k, v in event.headers}
@@ -304,5 +315,6 @@ class GrpcSession:
             call.finish(Status.OK)
 
 
-def _frame(message: bytes) -> bytes:
+def frame(message: bytes) -> bytes:
+    """Returns a message with its prefix."""
     return len(message).to_bytes(_PREFIX_BYTES) + message

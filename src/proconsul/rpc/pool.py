@@ -18,9 +18,10 @@ from proconsul.rpc import liveness
 from proconsul.rpc.connection import PooledConnection
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.rpc.errors import DeadlineError, ReplacedError, TransportError
-from proconsul.rpc.methods import request_bytes_max
+from proconsul.rpc.methods import OPERATOR_TRANSFER_LEADER, request_bytes_max
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scope import TaskScope
+from proconsul.runtime.workers import load
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.wire.netrpc import TooLargeError
@@ -101,7 +102,11 @@ class ConnectionPool:
                 connection = await self._with_capacity(to, deadline)
                 with suppress(ReplacedError):
                     return await connection.call(method, body, deadline)
-        except RemoteError:
+        except RemoteError as error:
+            if method == OPERATOR_TRANSFER_LEADER.name and "can't find method" in str(error):
+                grpc = await load("proconsul.rpc.grpc_transfer")
+                if response := await grpc.transfer_leader(self._dialer, to, body, deadline):
+                    return cast("bytes", response)
             raise
         except TimeoutError:
             self._metrics.incr("consul.client.rpc.timeout")

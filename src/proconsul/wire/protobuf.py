@@ -99,7 +99,8 @@ class Schema:
             "time": _time,
             "json": _json_object,
             "strings": lambda items: b"".join(field(1, item) for item in items or ()),
-        } | {name: partial(self.encode, name) for name in declarations}
+            **{name: partial(self.encode, name) for name in declarations},
+        }
 
     def encode(self, message: str, tree: Mapping[str, Any]) -> bytes:
         """Returns the message, without undeclared keys. Raises `WireError` for an unknown enum value."""
@@ -108,7 +109,7 @@ class Schema:
             value = tree.get(name) if name else tree
             if not value and (value is None or not type_ or value == ""):
                 continue
-            convert = self._encoders.get(type_) or partial(_enum, type_)
+            convert: Callable[[Any], Any] = self._encoders.get(type_) or partial(_enum, type_)
             if is_map:
                 items = [field(1, key) + field(2, convert(item)) for key, item in value.items()]
             else:
@@ -176,4 +177,5 @@ def _json_value(value: object) -> bytes:
             return field(5, _json_object(value))
         case list():
             return field(6, b"".join(field(1, _json_value(item)) for item in value))
-    return field(1, 0)
+        case _:
+            return field(1, 0)

@@ -48,11 +48,11 @@ _EMPTY_TOPICS = range(9, 16)
 
 
 class SubscribeRequest(NamedTuple):
-    """`index` is that of the client's rows, or 0. `subject` is None for a topic that is always empty."""
+    """`last_index` is that of the client's rows, or 0. `subject` is None for an empty topic."""
 
     subject: Subject | None
     token: str
-    index: int
+    last_index: int
     datacenter: str
 
 

@@ -18,6 +18,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.admission import decode_response
 from proconsul.rpc.blocking import AHEAD_S, wait_s
 from proconsul.rpc.grpc import GrpcCall, GrpcError, GrpcSession, Status
+from proconsul.rpc.grpc_transfer import TOKEN, TRANSFER_LEADER
 from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.listener import StreamSlot
 from proconsul.rpc.server_session import Dispatch
@@ -35,8 +36,6 @@ from proconsul.wire.protobuf import ProtoReader, field
 
 SUBSCRIBE = "/subscribe.StateChangeSubscription/Subscribe"
 PEERING = "/hashicorp.consul.internal.peering.PeeringService/"
-TRANSFER_LEADER = "/hashicorp.consul.internal.operator.OperatorService/TransferLeader"
-TOKEN = "x-consul-token"
 
 _PEERING_READS: dict[str, tuple[Callable[[Authorizer, str], bool], bytes]] = {
     "PeeringRead": (lambda authorizer, _: authorizer.peering_read(), b""),

@@ -22,8 +22,8 @@ from proconsul.util.steps import Steps, filter_rows, map_rows
 
 REMOTE_WAIT_NS = 60 * 10**9
 """Consul's servers notice a revoked token only when a blocking query returns."""
-REMOTE_PAUSE_S = 0.1
-"""The pause after a blocking query that returned nothing new."""
+BACKOFF_S_MIN, BACKOFF_S_MAX = 0.1, 10.0
+"""The interval of queries that return early without news. Consul does that if it denies a mesh query."""
 
 
 async def local_events(
@@ -52,15 +52,19 @@ async def remote_events(
     options = {"token": token, "datacenter": datacenter, "max_query_time_ns": REMOTE_WAIT_NS}
     index, held = await _query(call, subject, **options, allow_stale=True)
     yield Event(index, True, held, [])
+    clock, backoff_s = asyncio.get_running_loop().time, BACKOFF_S_MIN
     while True:
+        earliest_retry = clock() + backoff_s
         new, rows = await _query(call, subject, **options, allow_stale=True, min_query_index=index)
         if new < index:  # the leader knows whether this is a restore or a follower that lags
             new, rows = await _query(call, subject, **options)
         event = await run_steps(_delta(subject, held, rows, new), internal=True)
         if event.upserts or event.deletes or new != index:
+            backoff_s = BACKOFF_S_MIN
             yield event
         else:
-            await asyncio.sleep(REMOTE_PAUSE_S)
+            backoff_s = min(2 * backoff_s, BACKOFF_S_MAX)
+            await asyncio.sleep(max(0, earliest_retry - clock()))
         index, held = new, rows
 
 

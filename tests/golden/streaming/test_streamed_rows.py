@@ -1,0 +1,69 @@
+"""Our protobuf events against a recording of Consul 1.16.4, which `streaming_samples` makes."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Any, get_args
+
+import msgspec
+import pytest
+from streaming_samples import RECORDING, assert_same_events
+
+from proconsul.domain.catalog import CheckServiceNode
+from proconsul.domain.config_entries.forms import from_map
+from proconsul.domain.config_entries.kinds import ENTRY_TYPES
+from proconsul.server.grpc.messages import KINDS, encode_update
+from proconsul.server.grpc.schema import SCHEMA
+from proconsul.server.streaming.topics import Subject, Topic
+from proconsul.wire.protobuf import ProtoReader, field
+
+NOT_SENT = {
+    # The source is denied instead.
+    "HeaderPermission.Contains", "HeaderPermission.IgnoreCase",
+    # Consul 1.16 lacks these, and drops them from responses in msgpack, too.
+    "Service.Ports", "mesh.ValidateClusters", "MeshHTTP.Incoming", "RemoteKeys.UseSNI",
+    "service-defaults.MaxRequestHeadersKB",
+    # Only the agent that has the registration uses these.
+    "Connect.SidecarService", "Upstream.IngressHosts", "Proxy.MutualTLSMode",
+}  # fmt: skip
+IN_THE_ENVELOPE = {"Kind", "Name", "CreateIndex", "ModifyIndex"}
+ALWAYS_DEFAULT = {"Namespace", "Partition"}
+
+
+@pytest.mark.parametrize("kind", ["health", *KINDS])
+def test_rows_are_encoded_as_consul_does(kind: str) -> None:
+    assert_same_events(kind, json.loads(RECORDING.read_text())[kind])
+
+
+def dropped_fields(message: str, type_: Any) -> Iterator[str]:
+    for argument in get_args(type_):
+        yield from dropped_fields(message, argument)
+    if isinstance(type_, type) and issubclass(type_, msgspec.Struct):
+        declared = {each.name: each.type for each in SCHEMA.messages[message]}
+        envelope = IN_THE_ENVELOPE if message in KINDS or "" in declared else set()
+        for each in msgspec.structs.fields(type_):
+            if each.encode_name in declared:
+                yield from dropped_fields(declared[each.encode_name], each.type)
+            elif each.encode_name not in envelope | ALWAYS_DEFAULT:
+                yield f"{message}.{each.encode_name}"
+
+
+def test_no_field_is_dropped_without_a_reason() -> None:
+    roots = {"Instance": CheckServiceNode, **{kind: ENTRY_TYPES[kind] for kind in KINDS}}
+    assert {name for root in roots.items() for name in dropped_fields(*root)} == NOT_SENT
+
+
+@pytest.mark.parametrize("match", [{"Contains": "a"}, {"Exact": "a", "IgnoreCase": True}])
+def test_a_source_with_a_condition_that_cannot_be_sent_is_denied(match: dict[str, Any]) -> None:
+    def encoded(**source: Any) -> bytes:
+        kind = "service-intentions"
+        entry = from_map({"Kind": kind, "Name": "db", "Sources": [{"Name": "web", **source}]})
+        return encode_update(Subject(Topic.CONFIG_ENTRIES, kind=kind), entry, is_delete=False)
+
+    permission = {"Action": "allow", "HTTP": {"Header": [{"Name": "x", **match}]}}
+    assert encoded(Permissions=[permission]) == encoded(Action="deny")
+
+
+def test_invalid_utf8_is_replaced_because_go_would_reject_the_event() -> None:
+    assert ProtoReader(field(1, "é\udcff")).string(1) == "é\ufffd"

@@ -1,0 +1,51 @@
+"""A subscription to another datacenter, against scripted responses in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Any
+
+from proconsul.domain.catalog import CheckServiceNode, IndexedCheckServiceNodes, Node, NodeService
+from proconsul.server.grpc.sources import remote_events
+from proconsul.server.streaming.topics import Subject, Topic
+from proconsul.testing import virtual_time
+
+
+def follow(*responses: tuple[int, str]) -> tuple[list[tuple[int, str, str]], list[Any]]:
+    """Returns (index, upserts, deletes) of a minute's events, and the requests. Each letter is a node."""
+    events, requests = [], list[Any]()
+
+    async def call(_method: object, request: Any) -> Any:
+        index, nodes = responses[min(len(requests), len(responses) - 1)]
+        requests.append(request)
+        rows = [CheckServiceNode(Node(node=node), NodeService(id="web")) for node in nodes]
+        return IndexedCheckServiceNodes(index=index, nodes=rows)
+
+    async def main() -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(60):
+                async for event in remote_events(call, Subject(Topic.HEALTH, "web"), "t", "dc2"):
+                    upserts = "".join(row.node.node for row in event.upserts)
+                    deletes = "".join(row.node.node for row in event.deletes)
+                    events.append((event.index, upserts, deletes))
+
+    virtual_time.run(main())
+    return events, requests
+
+
+def test_results_become_deltas() -> None:
+    events, requests = follow((5, "ab"), (7, "bc"), (7, "c"))
+    assert events == [(5, "ab", ""), (7, "c", "a"), (7, "", "b")]
+    assert [request.min_query_index for request in requests[:3]] == [0, 5, 7]
+    assert {(request.token, request.datacenter) for request in requests} == {("t", "dc2")}
+
+
+def test_a_lower_index_counts_only_if_the_leader_confirms_it() -> None:
+    events, requests = follow((5, "ab"), (2, ""), (5, "ab"), (3, "a"))
+    assert events == [(5, "ab", ""), (3, "", "b")]
+    assert not requests[2].allow_stale
+
+
+def test_a_server_that_does_not_block_is_asked_rarely() -> None:
+    assert len(follow((0, ""))[1]) < 16
