@@ -10,6 +10,7 @@ import random
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, nullcontext
+from functools import wraps
 from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
@@ -38,14 +39,20 @@ from proconsul.server.config_entries.transition import content
 from proconsul.server.federation_states.endpoints import federation_states
 from proconsul.server.federation_states.port import FederationPort
 from proconsul.server.intentions.endpoints import intentions
+from proconsul.server.primary.fence import WriteFence
 from proconsul.server.replication.endpoints import replication
 from proconsul.server.routes import ServerRoutes
 from proconsul.state.table import POLICIES, ROLES
+from proconsul.testing import virtual_time
 from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.util.steps import run_to_completion
 
 MASTER = "11111111-2222-3333-4444-555555555555"
 RULES = 'acl = "write"\noperator = "write"\nservice_prefix "" { policy = "read" }\n'
+
+
+def in_virtual_time(test: Callable[..., Any]) -> Callable[..., None]:
+    return wraps(test)(lambda **arguments: virtual_time.run(test(**arguments)))
 
 
 class Datacenter(ServerInMemory):
@@ -63,6 +70,7 @@ class Datacenter(ServerInMemory):
             self.config, identity=Identity("s", "i", name, "dc1"), **pair.settings
         )
         self.primary_appeared = Signal()
+        self.shared_writes = WriteFence(context)
         self.request_limits = RequestLimits(self.metrics, lambda: True, Rates())
         self.outages = SimpleNamespace(
             error=lambda _name: None, fail_fast=lambda _to, **_options: nullcontext()
@@ -176,6 +184,9 @@ class Datacenter(ServerInMemory):
         result = await super().apply(type_, request, **options)
         self._pair.on_commit(self)
         return result
+
+    async def barrier(self) -> None:
+        await self._pair.delay()
 
     def unix_ns(self) -> int:
         return time.time_ns()

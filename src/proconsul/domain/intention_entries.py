@@ -141,16 +141,27 @@ def as_entries(
             create_index=min(row.create_index for row in group),
             modify_index=max(row.modify_index for row in group),
         )
-        sources = list(entry.sources or ())
-        taken = {go_lower(source.name) for source in sources if source.is_local}
-        for row in group:
+        yield _with_rows(entry, group) if group else entry
+
+
+def _with_rows(
+    entry: ServiceIntentionsConfigEntry, rows: list[Intention]
+) -> ServiceIntentionsConfigEntry:
+    """Adds rows that are sorted by precedence, except for those that decide no call."""
+    hidden = {intention.sides for intention in intentions_of(entry) if not intention.is_foreign}
+    local = {source.name: source for source in entry.sources or () if source.is_local}
+    for row in rows:
+        if row.destination_name != entry.name:
+            applies = row.action == ixn.DENY
+        else:
             # Without its wildcard namespace, `web => */*` would outrank `* => *`.
-            is_outranked = row.destination_namespace == ixn.WILDCARD and ixn.WILDCARD in taken
-            is_misspelled = row.destination_name != entry.name and row.action == ixn.ALLOW
-            if not (is_outranked or is_misspelled or go_lower(row.source_name) in taken):
-                taken.add(go_lower(row.source_name))
-                sources.append(replace(source_of(row), namespace=""))
-        yield entry.with_sources(sources) if group else entry
+            is_outranked = row.destination_namespace == ixn.WILDCARD and ixn.WILDCARD in local
+            applies = not is_outranked and row.source_name not in local
+        if applies and row.sides not in hidden:
+            local[row.source_name] = replace(source_of(row), namespace="")
+    return entry.with_sources(
+        [*(s for s in entry.sources or () if not s.is_local), *local.values()]
+    )
 
 
 def has_later_matchers(permissions: Iterable[IntentionPermission]) -> bool:

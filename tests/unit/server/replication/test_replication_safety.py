@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
-from functools import wraps
 from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from replication_support import MASTER, RULES, Pair, federated
+from replication_support import MASTER, RULES, Pair, federated, in_virtual_time
 
 from proconsul.domain.acl import types as t
 from proconsul.domain.errors import PermissionDeniedError
@@ -18,7 +16,6 @@ from proconsul.domain.federation import FederationState
 from proconsul.federation.replicator import FOREIGN_PRIMARY, TOKEN_RULES, remedy_for
 from proconsul.rpc import methods
 from proconsul.server.primary.fingerprint import ROW_ID
-from proconsul.testing import virtual_time
 from proconsul.util.errors import ProconsulError
 
 NO_ACLS = {"acl": {"enabled": False}}
@@ -30,10 +27,6 @@ SETUPS = {
     "policies only": {"connect_enabled": False, "acl": {"token_replication": False}},
     "neither": {**NO_ACLS, "connect_enabled": False},
 }
-
-
-def in_virtual_time(test: Callable[..., Any]) -> Callable[..., None]:
-    return wraps(test)(lambda **arguments: virtual_time.run(test(**arguments)))
 
 
 async def fill(pair: Pair) -> dict[Any, Any]:
