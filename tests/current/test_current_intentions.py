@@ -95,13 +95,14 @@ def beside(agents: Agents, first: AgentProcess, **config: Any) -> AgentProcess:
     )
 
 
-def lead(server: AgentProcess) -> None:
+def lead(agents: Agents, server: AgentProcess) -> None:
     def transferred() -> bool:
-        if not server.leader().startswith(server.address):
-            server.request("POST", "/v1/operator/raft/transfer-leader")
+        for other in agents.all:
+            if other is not server and server.leader().startswith(other.address):
+                other.request("POST", "/v1/operator/raft/transfer-leader")
         return server.leader().startswith(server.address) and bool(server.put("/v1/kv/led", b""))
 
-    until(transferred, step=1.0)
+    until(transferred, 45, step=1.0)
 
 
 def agree(servers: list[AgentProcess]) -> None:
@@ -119,7 +120,7 @@ def test_a_quorum_keeps_both_forms_and_agrees_under_either_leader(agents: Agents
     theirs = ready(beside(agents, ours))
     both, rng = [ours, theirs], random.Random(1)
     for leader, follower in (both, both[::-1]):
-        lead(leader)
+        lead(agents, leader)
         all_deny(both, "web", "admin", "old")
         assert theirs.get(f"{IXN}/{row_id}?stale")["SourceName"] == "old"
         for command in ("create new api", "create -replace -deny new api", "create -replace admin db",
@@ -151,6 +152,7 @@ def test_consul_restores_our_snapshots_without_allowing_more(agents: Agents) -> 
     exact = f"{IXN}/exact?source=new&destination=db"
     ours.put(exact, {"Permissions": [rule]})
     client = ready(agents.client(current(), "client", ours, **MESH))
+    assert denied(client) == set(CALLERS)
     matches = client.get(f"{IXN}/match?by=destination&name=db")["db"]
     assert [row["SourceName"] for row in matches if row.get("Permissions")] == ["web"]
     theirs.put("/v1/snapshot", ours.request("GET", "/v1/snapshot")[2])
@@ -211,7 +213,7 @@ def test_mixed_quorums_replicate_under_every_pair_of_leaders(agents: Agents) -> 
     ours, theirs2 = beside(agents, theirs, acl=ACL), beside(agents, ours2, **dc2)
     everybody, names = [theirs, ours, ours2, theirs2], ["web"]
     for name, leader in zip(CALLERS[1:], (ours2, ours, theirs2, theirs), strict=True):
-        lead(leader)
+        lead(agents, leader)
         path = f"{IXN}/exact?source={name}&destination=db"
         until(lambda path=path: theirs2.put(path, {"Permissions": PERMISSIONS}))
         names.append(name)

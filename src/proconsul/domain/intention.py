@@ -320,11 +320,12 @@ class Ranked:
     def matching(self, side: str, entry: IntentionMatchEntry) -> list[Intention]:
         """Returns the intentions that match a name as source or destination."""
         wanted = {(WILDCARD, WILDCARD)}
-        if entry.namespace != WILDCARD:
-            wanted |= {(entry.namespace, WILDCARD), (entry.namespace, entry.name)}
+        namespace = entry.namespace or DEFAULT_NAMESPACE  # Consul's agents leave it to the servers
+        if namespace != WILDCARD:
+            wanted |= {(namespace, WILDCARD), (namespace, entry.name)}
         keys = [(side, *names) for names in wanted]
         if side == MATCH_DESTINATION:
-            keys.append((_ANY_SPELLING, entry.namespace, go_lower(entry.name)))
+            keys.append((_ANY_SPELLING, namespace, go_lower(entry.name)))
         places = {place for key in keys for place in self._places.get(key, ())}
         return [self.all[place] for place in sorted(places)]
 
@@ -341,7 +342,7 @@ def _rank(intention: Intention) -> tuple[int, str, str, str, str]:
 
 def decides(intention: Intention, namespace: str, name: str) -> bool | None:
     """Returns whether the intention allows a source to connect; None if it does not match that source."""
-    matches_namespace = intention.source_namespace in (WILDCARD, namespace)
+    matches_namespace = intention.source_namespace in (WILDCARD, namespace or DEFAULT_NAMESPACE)
     if (
         intention.is_foreign
         or not matches_namespace

@@ -76,7 +76,7 @@ def _chain_problem(entry: c.ServiceIntentionsConfigEntry, lookup: Callable[[str,
             lookup(c.SERVICE_DEFAULTS, name),
             lookup(c.PROXY_DEFAULTS, c.PROXY_CONFIG_GLOBAL),
         )
-        protocol = protocol_of(defaults if defaults and defaults.protocol else None, proxy)
+        protocol = protocol_of(defaults, proxy)
     if protocol in HTTP_PROTOCOLS or name == c.WILDCARD or not entry.has_permissions:
         return ""
     return (

@@ -61,8 +61,13 @@ def migrated_entries(tables: Tables) -> Iterator[c.ServiceIntentionsConfigEntry]
         without_conditions(entry)
         if misfit(entry, lambda *key: others.get(entry_key(*key)))
         else entry
-        for entry in as_entries(list(INTENTIONS.rows(tables).values()), tables.intention_entries())
+        for entry in _merged(tables)
     )
+
+
+def _merged(tables: Tables) -> Iterator[c.ServiceIntentionsConfigEntry]:
+    rows = [] if tables.intentions_migrated else list(INTENTIONS.rows(tables).values())
+    return as_entries(rows, tables.intention_entries())
 
 
 def _looks_migrated(tables: Tables) -> bool:
@@ -74,7 +79,7 @@ def _looks_migrated(tables: Tables) -> bool:
 def catch_up(tx: Transaction) -> None:
     """Call before a command of Consul 1.9 or later, whose leader may have restored such a snapshot."""
     if _looks_migrated(tx.t):
-        for entry in migrated_entries(tx.t):
+        for entry in _merged(tx.t):
             tx.put(tx.t.config_entries, entry_key(entry.KIND, entry.name), entry)
         finish(tx)
 
@@ -109,9 +114,7 @@ def adapt_records(
         if source.permissions
     ):
         return groups
-    structs = (
-        encode_whole(for_consul(e), {b"IsSubstitute": True}) for e in migrated_entries(tables)
-    )
+    structs = (encode_whole(for_consul(e), {b"IsSubstitute": True}) for e in _merged(tables))
     substitutes = (
         (MessageType.CONFIG_ENTRY, snapshot_record(c.SERVICE_INTENTIONS, s)) for s in structs
     )

@@ -9,20 +9,25 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterable
+from contextlib import suppress
 from itertools import chain, islice
 from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
 
 from proconsul.cluster.router import Router
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.versions import needs_intention_entries
 from proconsul.domain import intention as ixn
-from proconsul.domain.config_entries.kinds import UPSERT
+from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.config_entries.service_defaults import protocol_of
 from proconsul.domain.levels import Level
 from proconsul.domain.messages import MessageType
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.primary.fingerprint import gather_in_order
 from proconsul.server.subsystem import Subsystem
+from proconsul.state.errors import StateError
 from proconsul.state.intention_migration import migrated_entries
 from proconsul.util.errors import ProconsulError
 
@@ -44,9 +49,10 @@ async def migrate(context: ServerContext) -> None:
         if context.store.tables.intentions_migrated:
             return
         before = (await run_steps(intentions.all())).value.all
+        await _spell_out_protocols(context)
         entries = migrated_entries(context.store.tables)
         while batch := list(islice(entries, _WRITES_IN_FLIGHT_MAX)):
-            requests = (ConfigEntryRequest(UPSERT, context.datacenter, entry) for entry in batch)
+            requests = (ConfigEntryRequest(c.UPSERT, context.datacenter, entry) for entry in batch)
             await gather_in_order(*(context.apply(MessageType.CONFIG_ENTRY, r) for r in requests))
         await context.apply(MessageType.INTENTION, ixn.IntentionRequest(op=ixn.DELETE_ALL))
         after = (await run_steps(intentions.all())).value.by_id
@@ -54,6 +60,21 @@ async def migrate(context: ServerContext) -> None:
     for old in before:
         if (new := after.get(old.id)) is None or new.permissions != old.permissions:
             log.warning("an intention that Consul cannot store was dropped or now denies: %r", old)
+
+
+async def _spell_out_protocols(context: ServerContext) -> None:
+    """Consul's state takes `service-defaults` without a protocol for TCP, and would refuse permissions."""
+    entries = context.store.config_entries
+    protocol = protocol_of(None, entries.of_type(c.ProxyConfigEntry, c.PROXY_CONFIG_GLOBAL).value)
+    for entry in context.store.tables.intention_entries():
+        defaults = entries.of_type(c.ServiceConfigEntry, entry.name).value
+        if defaults and not defaults.protocol and entry.has_permissions:
+            request = ConfigEntryRequest(
+                c.UPSERT, context.datacenter, replace(defaults, protocol=protocol)
+            )
+            with suppress(StateError):  # the permissions then deny, which is logged
+                await context.apply(MessageType.CONFIG_ENTRY, request)
+                log.info("set the inherited protocol in the service-defaults %r", entry.name)
 
 
 async def migrate_for(context: ServerContext, servers: Iterable[ServerMeta]) -> None:

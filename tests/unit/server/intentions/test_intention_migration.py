@@ -151,3 +151,21 @@ async def test_permissions_deny_and_are_reported_until_their_protocol_arrives() 
             assert "intentions" not in pair.secondary.problems()
             for loop in loops:
                 loop.cancel()
+
+
+@in_virtual_time
+async def test_permissions_with_an_inherited_protocol_survive() -> None:
+    async with federated() as pair:
+        primary: Any = pair.primary
+        await with_both_forms(primary)
+        await primary.write("proxy-defaults", "global", Config={"protocol": "http"})
+        await primary.write("service-defaults", "db")
+        await migrate(primary)
+        await pair.converged()
+        assert listed(pair.secondary)["web"].permissions
+
+
+def test_an_empty_namespace_in_a_query_is_the_default_one() -> None:
+    row = ixn.completed(ixn.Intention(source_name="web", destination_name="db", action="deny"))
+    assert ixn.Ranked([row]).matching(ixn.MATCH_DESTINATION, IntentionMatchEntry("", "db")) == [row]
+    assert ixn.decides(row, "", "web") is False
