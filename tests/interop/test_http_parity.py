@@ -62,8 +62,8 @@ VOLATILE = frozenset(
     ]
 )
 """Fields whose values say nothing; whether they are there does."""
-OUR_TAG = "proconsul"
-"""A member's version, which Consul's agents lack."""
+OUR_TAGS = ("proconsul", "ft_si")
+"""A member's version and a later feature, which Consul 1.8 lacks."""
 BROKEN_OFF: tuple[int, dict[str, str], Any] = (0, {}, "the agent broke off")
 UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 DIVERGENCES = {
@@ -166,7 +166,7 @@ class Side:
         if field in VOLATILE and value not in (None, ""):
             return f"<{field}>"
         if isinstance(value, dict):
-            fields = {k: v for k, v in value.items() if k != OUR_TAG}
+            fields = {k: v for k, v in value.items() if k not in OUR_TAGS}
             return {self._text(k): self._plain(v, k) for k, v in fields.items()}
         if isinstance(value, list):
             return sorted((self._plain(item, field) for item in value), key=repr)

@@ -15,10 +15,8 @@ from itertools import islice
 
 from proconsul.cluster.server_meta import SERVERS_MAX, ServerMeta
 from proconsul.cluster.versions import common_level
-from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.errors import DomainError
 from proconsul.domain.later_use import is_portable, unstorable
-from proconsul.domain.levels import Level
 from proconsul.util.clock import Rng
 
 log = logging.getLogger("proconsul.router")
@@ -147,13 +145,6 @@ class Router:
 
     def check_write(self, datacenter: str, request: object) -> None:
         """Raises `DomainError` if a server there would drop a part of a write that it forwards or commits."""
-        if isinstance(request, ConfigEntryRequest):
-            entry, level = request.entry, common_level(self.servers(datacenter))
-            if Level.CONSUL_1_8 < level < entry.LEVEL:  # it would close the stream without a reason
-                raise DomainError(
-                    f"{datacenter} has a server of {level.label}, which cannot store {entry.KIND} entries: "
-                    "replace that server with proconsul"
-                )
         if not is_portable(request) and (
             problem := unstorable(request, datacenter, common_level(self.servers(datacenter)))
         ):

@@ -59,7 +59,7 @@ def build_beside(server: ServerMeta) -> str | None:
 
     Consul's leader turns on virtual IPs only when all servers announce at least 1.11.2.
     """
-    return "1.16.4:" if level_of(server) is Level.CONSUL_1_16 else None
+    return "1.16.4:" if level_of(server) is Level.CONSUL_1_16 and may_vote(server) else None
 
 
 def may_vote(server: ServerMeta) -> bool:

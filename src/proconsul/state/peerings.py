@@ -35,6 +35,18 @@ def active(t: Tables) -> list[str]:
     )
 
 
+def obstacle(t: Tables) -> str:
+    """Returns the use of peering that rules out a quorum with Consul, or "".
+
+    Exports count even without a peering, because Consul then rejects changes of chains that we accept.
+    """
+    if names := active(t):
+        return f"the peering {names[0]}"
+    if ("exported-services", "default") in t.kept.get(MessageType.CONFIG_ENTRY, ()):
+        return "the config entry exported-services/default"
+    return ""
+
+
 def _named(t: Tables, name: str) -> bytes:
     return kept.get(t, _PEERINGS, go_lower(name))
 

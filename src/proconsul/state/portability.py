@@ -10,11 +10,11 @@ from typing import Any, NamedTuple
 
 from proconsul.domain.acl.types import ACLBindingRule, ACLToken
 from proconsul.domain.config_entries.kinds import ENTRY_TYPES
+from proconsul.domain.config_entries.opaque import lacking_fields
 from proconsul.domain.later_use import later_fields_in, unsupported_fields_in
 from proconsul.domain.levels import Level
 from proconsul.domain.messages import MessageType
 from proconsul.domain.system_metadata import KEY_PREFIX
-from proconsul.domain.unknown_fields import used_paths
 from proconsul.state import peerings
 from proconsul.state.table import METADATA, TABLES
 from proconsul.state.tables import Tables
@@ -22,8 +22,6 @@ from proconsul.util import unsupported
 from proconsul.util.steps import Steps
 
 UNKNOWN = "proconsul does not know these kinds or fields, which a later version of Consul wrote"
-_DERIVED = frozenset({"Hash", "Protocol"})
-"""Consul computes these fields of config entries from the others."""
 _KINDS_OF_1_16 = unsupported.KINDS.keys() - {"file-system-certificate"}
 _BIND_TYPES_OF_1_16 = frozenset({"service", "node", "role"})
 
@@ -43,12 +41,12 @@ def without_effect(t: Tables) -> Steps[list[Ineffective]]:
     for feature, entry in _kept_records(t):
         found.setdefault(feature, set()).add(entry)
     for name, row, unknown in _rows(t):
-        paths = {*unsupported_fields_in(row), *used_paths(unknown)} - _DERIVED
+        paths = {*unsupported_fields_in(row), *lacking_fields(unknown)}
         for source in getattr(row, "sources", None) or ():
             paths |= {"Sources.Peer"} if source.peer else set()
             paths |= {"Sources.SamenessGroup"} if source.sameness_group else set()
         for path in paths:
-            feature = next(filter(None, map(unsupported.explain_field, path.split("."))), UNKNOWN)
+            feature = unsupported.explain_path(path) or UNKNOWN
             found.setdefault(feature, set()).add(f"{name}: {path}")
         if getattr(row, "kind", "") == "api-gateway":
             found.setdefault(unsupported.API_GATEWAY, set()).add(name)
@@ -86,8 +84,8 @@ def _rows(t: Tables) -> Iterator[tuple[str, Any, Any]]:
 
 def unshareable(t: Tables, level: Level) -> Steps[str]:
     """Returns one thing in a state that rules out a quorum with Consul servers of this level, or ""."""
-    if names := peerings.active(t):
-        return f"the peering {names[0]}"
+    if found := peerings.obstacle(t):
+        return found
     for kind, name in t.config_entries:
         if level < ENTRY_TYPES[kind].LEVEL:
             return f"the config entry {kind}/{name}"

@@ -68,6 +68,11 @@ def explain_field(key: str) -> str:
     return _FIELDS.get(key.lower().replace("_", ""), "")
 
 
+def explain_path(path: str) -> str:
+    """Returns the error for the first field of a missing feature in a dotted path, or ""."""
+    return next(filter(None, map(explain_field, path.split("."))), "")
+
+
 def asks_nothing(key: str, value: object) -> bool:
     """Returns True if a field of a missing feature is empty, or names the only namespace or partition."""
     reason = explain_field(key)

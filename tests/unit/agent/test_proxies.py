@@ -19,6 +19,7 @@ from proconsul.domain.discovery_chain.graph import ChainError
 from proconsul.domain.discovery_chain.types import DiscoveryChainResponse
 from proconsul.domain.errors import AclNotFoundError, NoLeaderError, PermissionDeniedError
 from proconsul.domain.gateways import GatewayService, IndexedGatewayServices
+from proconsul.domain.intention import IndexedIntentionMatches, Intention
 from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
 from proconsul.envoy.resources import CLUSTER, ENDPOINT, LISTENER, ResourceSet
 from proconsul.rpc import methods
@@ -310,3 +311,21 @@ async def test_a_sidecar_keeps_a_subset_apart_from_a_service_of_the_same_name(ag
     assert b"10.0.0.6" in endpoints[BLUE_CLUSTER].body
     assert b"10.0.0.5" in endpoints[f"{BLUE_CLUSTER}~db"].body
     assert f"{BLUE_CLUSTER}~db".encode() in to_db.body
+
+
+@with_agent
+async def test_a_sidecar_denies_all_calls_without_an_extension_that_authorizes(
+    agent: Agent,
+) -> None:
+    allowed = Intention(
+        source_namespace="default", source_name="api", destination_name="web", action="allow"
+    )
+    agent.servers.set(methods.INTENTION_MATCH, IndexedIntentionMatches(matches=[[allowed]]))
+    seen = agent.serve(SIDECAR)
+    for name, is_denied in (("builtin/property-override", False), ("builtin/ext-authz", True)):
+        await settle()
+        before = seen[-1].by_type[LISTENER]
+        proxy = replace(TO_DB, envoy_extensions=[c.EnvoyExtension(name)])
+        agent.state.add_service(replace(SIDECAR, proxy=proxy), "")
+        await settle()
+        assert (seen[-1].by_type[LISTENER] != before) is is_denied

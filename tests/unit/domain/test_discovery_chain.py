@@ -22,12 +22,12 @@ from proconsul.domain.json_view import json_view
 HTTP = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
 
 
-def compiled(*entries: dict[str, Any], **request: Any) -> CompiledDiscoveryChain:
+def compiled(*entries: Any, **request: Any) -> CompiledDiscoveryChain:
     return compile_chain(*chain_inputs(*entries, **request))
 
 
-def chain_inputs(*entries: dict[str, Any], **request: Any) -> tuple[CompileRequest, ChainEntries]:
-    made = [from_map(entry).normalize() for entry in entries]
+def chain_inputs(*entries: Any, **request: Any) -> tuple[CompileRequest, ChainEntries]:
+    made = [from_map(entry).normalize() if isinstance(entry, dict) else entry for entry in entries]
 
     def lookup(type_: type) -> Any:
         return {one.name: one for one in made if isinstance(one, type_)}.get
@@ -209,3 +209,10 @@ def test_splits_are_counted_before_they_are_multiplied(monkeypatch: pytest.Monke
     monkeypatch.delattr("proconsul.domain.discovery_chain.compile._merged")
     with pytest.raises(ChainError, match="splits requests into more than"):
         compiled(HTTP, outer, inner)
+
+
+def test_a_redirect_to_a_peer_does_not_reach_the_local_service_of_that_name() -> None:
+    redirect = c.ServiceResolverRedirect(peer="east")
+    stored = c.ServiceResolverConfigEntry("service-resolver", "main", redirect=redirect)
+    (target,) = (compiled(stored).targets or {}).values()
+    assert (target.peer, target.datacenter, target.sni) == ("east", "", "")

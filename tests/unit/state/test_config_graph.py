@@ -45,7 +45,7 @@ def test_config_entries_fit_together() -> None:
     assert "external SNI" in _refused_text(
         world, "service-defaults", "web", Protocol="http", ExternalSNI="x"
     )
-    assert "unhandled kind" in _refused_text(world, "exported-services", "x")
+    assert world.entry("exported-services", "x") is True, "kept for Consul"
     assert world.entry("proxy-defaults", "global", Config={"protocol": "grpc"}) is True
     assert world.entry("service-router", "plain", Routes=[]) is True
     assert "does not permit" in refused(world.entry("proxy-defaults", "global", "delete"))

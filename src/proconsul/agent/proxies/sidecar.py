@@ -52,7 +52,7 @@ def sidecar_snapshot(
         inputs.leave_out(f"the extension {extension.name}", ENVOY_EXTENSIONS)
         if extension.required or extension.name in _AUTHORIZING:
             inputs.leave_out(
-                "inbound calls", f"they are denied without the extension {extension.name}"
+                "inbound access", f"all calls are denied without the extension {extension.name}"
             )
             access = access_of((), default_allows=False)
     host = settings.text("bind_address") or (

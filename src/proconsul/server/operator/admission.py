@@ -101,10 +101,10 @@ class QuorumGuard:
                     f"the leader {server.node} runs Consul Enterprise or a version after 1.22 "
                     f"({server.build}), whose log proconsul cannot apply. Run Consul on this server"
                 )
-        if servers and (names := peerings.active(self._context.store.tables)):
+        if servers and (found := peerings.obstacle(self._context.store.tables)):
             return (
-                f"the datacenter has the peering {names[0]}, which proconsul cannot maintain. "
-                "Delete it with `consul peering delete`, or run Consul on this server"
+                f"the datacenter has {found}, which proconsul cannot maintain. "
+                "Delete it through an agent of Consul, or run Consul on this server"
             )
         return ""
 

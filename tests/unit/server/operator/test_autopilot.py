@@ -21,7 +21,7 @@ from proconsul.rpc.errors import TransportError
 from proconsul.rpc.methods import RaftStats
 from proconsul.server import gossip
 from proconsul.server.config import ServerConfig
-from proconsul.server.operator import autopilot
+from proconsul.server.operator import admission, autopilot
 from proconsul.server.operator.autopilot import Autopilot
 from proconsul.server.server import Server as ProconsulServer
 from proconsul.server.tags import server_tags
@@ -376,3 +376,30 @@ def test_a_cluster_begins_without_the_vote_of_a_later_consul(
 
     asyncio.run(run())
     assert "later runs Consul 2.0.0 and gets no vote" in log.error.call_args.args[1]
+
+
+def test_a_server_leaves_before_it_votes_under_a_leader_of_enterprise(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def tags(config: ServerConfig, *, wan: bool) -> dict[str, str]:
+        found = server_tags(config, wan=wan)
+        if config.bootstrap:
+            del found["proconsul"]
+            found["build"] = "1.16.4+ent:abc"
+        return found
+
+    monkeypatch.setattr(gossip, "server_tags", tags)
+    monkeypatch.setattr(admission, "CHECK_S", 0.1)
+    failures: list[Exception] = []
+
+    async def run() -> None:
+        leader = ProconsulServer(server_config("s1", tmp_path / "s1", bootstrap=True), Metrics())
+        ours = ProconsulServer(
+            server_config("s2", tmp_path / "s2"), Metrics(), None, failures.append
+        )
+        async with running(leader, ours):
+            await until(lambda: failures and len(leader.raft.configuration()[0].servers) == 1)
+            assert leader.is_leader
+
+    asyncio.run(run())
+    assert "refusing to join the quorum: the leader s1 runs Consul Enterprise" in str(failures[0])

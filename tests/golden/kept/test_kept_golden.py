@@ -1,0 +1,145 @@
+"""A log and two snapshots of Consul 1.16.4: with a peering and an API gateway, and after the peering's end.
+
+tests/current/test_current_kept_state.py records them.
+"""
+
+from __future__ import annotations
+
+import lzma
+from pathlib import Path
+
+import pytest
+from kept_records import assert_same_records, replayed
+
+from proconsul.domain.base import encode
+from proconsul.domain.catalog import DeregisterRequest, HealthCheck, NodeService, RegisterRequest
+from proconsul.domain.commands import check_command
+from proconsul.domain.config_entries.messages import (
+    ServiceConfigResponse,
+)
+from proconsul.domain.config_entries.resolve import resolve
+from proconsul.domain.levels import Level
+from proconsul.domain.mesh_requests import ServiceConfigRequest
+from proconsul.domain.messages import MessageType
+from proconsul.domain.txn import TxnCheckOp, TxnOp, TxnRequest
+from proconsul.state.errors import FsmError, StateError
+from proconsul.state.fsm import Fsm
+from proconsul.state.portability import unshareable, without_effect
+from proconsul.util import unsupported
+from proconsul.util.errors import WireError
+from proconsul.util.steps import run_to_completion
+from proconsul.wire.msgpack import pack, unpack_large
+from proconsul.wire.protobuf import field
+from proconsul.wire.raft import decode_entry
+
+LOG, STATES = unpack_large(
+    lzma.decompress(Path(__file__).with_name("history.msgpack.xz").read_bytes())
+)
+PEERED, ENDED = 0, 1
+
+
+def restored(stage: int) -> Fsm:
+    fsm = Fsm()
+    fsm.restore([STATES[stage][1]])
+    return fsm
+
+
+def test_the_log_has_the_later_types() -> None:
+    types = {entry.data[0] & 127 for entry in map(decode_entry, LOG) if entry.data}
+    assert types >= {31, 35, 36, 38, 39, 40, 41}
+
+
+@pytest.mark.parametrize("stage", [PEERED, ENDED])
+def test_log_and_snapshot_lead_to_the_rows_that_consul_has(stage: int) -> None:
+    index, state = STATES[stage]
+    assert_same_records(b"".join(restored(stage).snapshot()), state)
+    assert_same_records(b"".join(replayed(LOG, index).snapshot()), state)
+
+
+def test_imported_rows_are_not_local_even_on_a_node_of_the_same_name() -> None:
+    for fsm in (restored(PEERED), replayed(LOG, STATES[PEERED][0])):
+        tables = fsm.store.tables
+        assert "db" in tables.imported["east"].services["n1"]
+        assert (
+            set(tables.services["n1"])
+            == set(tables.checks["n1"])
+            == {"web", "web-sidecar-proxy", "gateway"}
+        )
+        assert "db" not in tables.connect_names
+
+
+def test_everything_without_effect_is_listed() -> None:
+    assert dict(run_to_completion(without_effect(restored(PEERED).store.tables))) == {
+        unsupported.API_GATEWAY: ["api-gateway/edge", "bound-api-gateway/edge", "tcp-route/r"],
+        unsupported.ENVOY_EXTENSIONS: ["service-defaults/api: EnvoyExtensions"],
+        unsupported.PEERING: [
+            "exported-services/default",
+            "peering/east",
+            "prepared query/far: Service.Peer",
+            "service-intentions/web: Sources.Peer",
+            "service-resolver/api: Redirect.Peer",
+            "service-resolver/web: Failover.Targets.Peer",
+            "service/db, imported from east",
+            "service/db-sidecar-proxy, imported from east",
+            "service/web-sidecar-proxy on n1: Proxy.Upstreams.DestinationPeer",
+        ],
+    }
+
+
+def test_a_quorum_is_shared_only_if_the_state_allows_it() -> None:
+    def obstacle(fsm: Fsm, level: Level = Level.CONSUL_1_16) -> str:
+        return run_to_completion(unshareable(fsm.store.tables, level))
+
+    assert obstacle(restored(PEERED)) == "the peering east"
+    fsm = restored(ENDED)
+    assert obstacle(fsm) == "the config entry exported-services/default"
+    deletion = pack("exported-services") + pack({"Op": "delete", "Entry": {"Name": "default"}})
+    fsm.apply(1000, bytes([MessageType.CONFIG_ENTRY]) + pack(deletion))
+    assert obstacle(fsm) == ""
+    assert obstacle(fsm, Level.CONSUL_1_9) == "the config entry api-gateway/edge"
+    assert obstacle(fsm, Level.CONSUL_1_8) == "the config entry service-intentions/web"
+
+
+def test_agents_still_get_their_envoy_extensions() -> None:
+    fields = resolve(ServiceConfigRequest(name="api"), restored(PEERED).store.config_entries.find)
+    assert b"builtin/ext-authz" in encode(ServiceConfigResponse(**fields))
+
+
+@pytest.mark.parametrize(
+    ("type_", "command"),
+    [
+        (MessageType.REGISTER, RegisterRequest(node="n1", peer_name="east")),
+        (MessageType.REGISTER, RegisterRequest(node="n1", service=NodeService(peer_name="east"))),
+        (MessageType.DEREGISTER, DeregisterRequest(node="n1", peer_name="east")),
+        (
+            MessageType.TXN,
+            TxnRequest(ops=[TxnOp(check=TxnCheckOp("set", HealthCheck(peer_name="east")))]),
+        ),
+    ],
+)
+def test_our_leader_never_writes_the_catalog_of_a_peer(type_: MessageType, command: object) -> None:
+    with pytest.raises(WireError, match="peering"):
+        check_command(type_, encode(command))
+
+
+def test_a_resource_survives_until_its_current_version_is_deleted() -> None:
+    identity = field(
+        1, field(1, "uid") + field(2, "a") + field(3, field(1, "demo") + field(3, "Artist"))
+    )
+    fsm = Fsm()
+    fsm.apply(7, b"\x2a" + field(1, 1) + field(2, field(1, identity)))
+    fsm.restore(list(fsm.snapshot()))
+    stale, current = (
+        b"\x2a" + field(1, 2) + field(3, identity + field(2, version)) for version in "67"
+    )
+    assert isinstance(fsm.apply(8, stale), StateError)
+    assert run_to_completion(without_effect(fsm.store.tables))[0].entries == ["demo.Artist/a"]
+    fsm.apply(9, current)
+    assert not fsm.store.tables.kept
+
+
+def test_the_types_of_enterprise_are_refused_by_name() -> None:
+    with pytest.raises(FsmError, match="Consul Enterprise"):
+        Fsm().restore([STATES[ENDED][1] + b"\x40\x80"])
+    with pytest.raises(FsmError, match="Consul Enterprise"):
+        Fsm().apply(1, b"\x40\x80")
