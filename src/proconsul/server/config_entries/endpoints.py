@@ -22,6 +22,7 @@ from proconsul.domain.config_entries.opaque import OpaqueEntry
 from proconsul.domain.config_entries.resolve import resolve
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.intention_entries import for_consul
+from proconsul.domain.later_use import unsupported_fields_in
 from proconsul.domain.levels import Level
 from proconsul.domain.messages import MessageType
 from proconsul.rpc import methods
@@ -104,10 +105,8 @@ class ConfigEntries:
 
     def refuse_unreadable(self, request: ce.ConfigEntryRequest) -> ce.ConfigEntryRequest:
         """Refuses entries that Consul's servers cannot read. Followers do so too, since Consul may lead."""
-        for path in request.dropped:
-            reason = next(
-                filter(None, map(unsupported.explain_field, path.split("."))), "remove it"
-            )
+        for path in (*request.dropped, *unsupported_fields_in(request.entry)):
+            reason = unsupported.explain_path(path) or "remove it"
             raise RequestError(f"proconsul does not have the field {path[:200]}: {reason}")
         if self._context.config.identity.is_primary:
             refuse_beside_consul(self._context, request.entry.KIND)
