@@ -1,0 +1,153 @@
+"""What one real server needs for 100, 1,000 and 5,000 client agents, which one other process simulates.
+
+    .venv/bin/python -m bench.sizing [--clients 100 1000 5000] [--seconds 60]
+
+The server is the leader and has all connections, which is the worst case of a datacenter.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import gc
+import json
+import logging
+import math
+import random
+import statistics
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+
+import uvloop
+from bench import beside
+from bench.datacenter import secured
+from bench.http_session import session
+from bench.sizing.simulated_client import INSTANCES, SimulatedClient
+from bench.table.quorum import put
+
+from proconsul.cluster.server_meta import parse_server
+from proconsul.config.load import load_config
+from proconsul.config.model import AgentConfig
+from proconsul.runtime.open_files import AGENT_FILES, allow_open_files
+from proconsul.testing.certs import TestAuthority
+
+HOST = "127.60.0.1"
+RULES = 'service_prefix "" { policy = "write" } node_prefix "" { policy = "read" }'
+CHANGES_PER_MINUTE = 0.01
+"""The share of all instances."""
+STARTS_AT_ONCE = 50
+RECOVERY_S_MAX = 300.0
+HEADER = """\
+| Clients | Instances | CPU, % of a core | Memory, MiB | Delay of a change: median, ms | p99, ms \
+| Recovery, s | Server's CPU for it, s | Peak memory, MiB |
+|---:|---:|---:|---:|---:|---:|---:|---:|---:|"""
+
+
+async def start_clients(
+    config: AgentConfig, count: int, group: asyncio.TaskGroup, delays_s: list[float]
+) -> list[SimulatedClient]:
+    """Returns the clients once all have registered their instances and watch others."""
+    put(HOST, "/v1/acl/policy", {"Name": "services", "Rules": RULES})
+    members = beside.request(HOST, "GET", "/v1/agent/members", token=beside.MASTER)[1]
+    server = parse_server("server", HOST, json.loads(members)[0]["Tags"])
+
+    async def start(number: int) -> SimulatedClient:
+        permissions = {"NodeIdentities": [{"NodeName": f"n{number}", "Datacenter": "dc1"}],
+                       "Policies": [{"Name": "services"}]}  # fmt: skip
+        async with session(HOST, beside.MASTER) as http:
+            token = json.loads((await http.request("PUT", "/v1/acl/token", permissions)).body)
+        client = SimulatedClient(config, number, count, token["SecretID"])
+        await client.register(server, group)
+        return client
+
+    batches = [slice(first, first + STARTS_AT_ONCE) for first in range(0, count, STARTS_AT_ONCE)]
+    clients, began = [], time.monotonic()
+    for batch in batches:
+        clients += await asyncio.gather(*map(start, range(count)[batch]))
+    for batch in batches:
+        for client in clients[batch]:
+            client.watch(group, delays_s.append)
+        await until_current(clients[batch], began)
+    return clients
+
+
+async def until_current(clients: Sequence[SimulatedClient], since: float) -> None:
+    """Waits until the server has confirmed all views after `since`. Raises TimeoutError."""
+    async with asyncio.timeout(RECOVERY_S_MAX):
+        for client in clients:
+            while not client.is_current(since):  # noqa: ASYNC110 - views have no event for this
+                await asyncio.sleep(0.05)
+
+
+async def churn(clients: Sequence[SimulatedClient], seconds: float) -> int:
+    """Changes random instances. Returns how many changes the watches must see."""
+    watchers = Counter(name for client in clients for name in client.watched)
+    changes = math.ceil(len(clients) * INSTANCES * CHANGES_PER_MINUTE * seconds / 60)
+    expected = 0
+    for client in random.sample(clients, changes):
+        service = random.choice(client.services)
+        client.change(service)
+        expected += watchers[service]
+        await asyncio.sleep(seconds / changes)
+    return expected
+
+
+async def measure(count: int, seconds: float, directory: Path, process: ExitStack) -> None:
+    """Prints the row for `count` clients. The server runs in `process`."""
+    authority = TestAuthority(directory)
+    role = {"server": True, "bootstrap": True, "node_name": "server", "data_dir": str(directory),
+            **secured(authority.server("server", "dc1"))}  # fmt: skip
+    run_server = partial(beside.agent, beside.ours("ours", beside.ROOT), HOST, role)
+    server = process.enter_context(run_server())
+    beside.until("the server leads", partial(beside.leads, HOST))
+    (directory / "client.json").write_text(json.dumps(secured(authority.client("dc1"))))
+    flags = ["-config-file", f"{directory}/client.json", "-bind", HOST, "-data-dir", str(directory)]
+    delays_s: list[float] = []
+    async with asyncio.TaskGroup() as group:
+        clients = await start_clients(load_config(flags).config, count, group, delays_s)
+        began, before_s = time.monotonic(), server.cpu_s()
+        expected = await churn(clients, seconds)
+        load = (server.cpu_s() - before_s) / (time.monotonic() - began)
+        await asyncio.to_thread(
+            beside.until, "all changes arrive", lambda: len(delays_s) == expected
+        )
+        percentiles = statistics.quantiles(delays_s, n=100, method="inclusive")
+        row = [count, count * INSTANCES, 100 * load, server.memory_mib()]
+        row += [percentiles[49] * 1e3, percentiles[98] * 1e3]
+        print(*(f"| {value:,.0f}" for value in row), end=" ", flush=True)
+        process.close()
+        server = process.enter_context(run_server())
+        # This blocks the clients, so that all of them notice the loss when the server is ready.
+        beside.until("the server leads again", partial(beside.leads, HOST))
+        began, before_s = time.monotonic(), server.cpu_s()
+        for client in clients:  # as when gossip reports that the server is back
+            client.sync.trigger_full()
+        await until_current(clients, began)
+        row = [time.monotonic() - began, server.cpu_s() - before_s, server.memory_mib("VmHWM")]
+        print(*(f"| {value:,.0f}" for value in row), "|", flush=True)
+        for task in asyncio.all_tasks() - {asyncio.current_task()}:
+            task.cancel()
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--clients", type=int, nargs="+", default=[100, 1000, 5000])
+    parser.add_argument("--seconds", type=float, default=60, help="of the steady load")
+    options = parser.parse_args()
+    allow_open_files(AGENT_FILES)
+    logging.disable()
+    gc.disable()  # A collection here would pause thousands of clients together, which real ones never do.
+    print(HEADER)
+    for count in options.clients:
+        with tempfile.TemporaryDirectory() as directory, ExitStack() as process:
+            uvloop.run(measure(count, options.seconds, Path(directory), process))
+        gc.collect()
+
+
+if __name__ == "__main__":
+    main()

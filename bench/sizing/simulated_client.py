@@ -1,0 +1,121 @@
+"""A client agent without gossip and without its HTTP and DNS ports, so that thousands fit into one process.
+
+Its connections, retries, views, anti-entropy and coordinate updates are the product's own code.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+import uuid
+from collections.abc import Callable
+from functools import cache
+from types import SimpleNamespace
+from unittest.mock import patch
+
+from msgspec.structs import replace
+
+from proconsul.agent.call_limit import CallLimit
+from proconsul.agent.client import ClientCore
+from proconsul.agent.config import AgentSettings
+from proconsul.agent.coordinates import CoordinateSender
+from proconsul.agent.local_state import LocalState
+from proconsul.agent.sync.anti_entropy import AntiEntropy, scale_factor
+from proconsul.agent.sync.catalog_writer import NodeIdentity
+from proconsul.agent.tokens import AgentTokenKind, AgentTokens
+from proconsul.app import build
+from proconsul.cluster.router import AREA_LAN
+from proconsul.cluster.server_meta import ServerMeta
+from proconsul.config.model import AgentConfig
+from proconsul.domain.catalog import PASSING, HealthCheck, NodeService, Weights
+from proconsul.domain.coordinate import Coordinate
+from proconsul.domain.options import ServiceSpecificRequest
+from proconsul.rpc.methods import HEALTH_SERVICE_NODES
+from proconsul.runtime.loops import LoopThread
+from proconsul.telemetry.metrics import Metrics
+from proconsul.util.errors import ProconsulError
+
+INSTANCES, WATCHES = 5, 10
+"""Of each client. There are as many services as clients."""
+RETRY_S = 5.0
+"""How long an application waits after its watch has failed, as Consul's `watch` does."""
+_UNUSED_THREAD, _METRICS, _RNG = cache(LoopThread), Metrics(), random.Random()
+
+
+class SimulatedClient:
+    """The client `n<number>` of `count`, with an address and a token of its own."""
+
+    def __init__(self, config: AgentConfig, number: int, count: int, token: str) -> None:
+        self._count, self._token = count, token
+        name, address = f"n{number}", f"127.60.{1 + number // 250}.{1 + number % 250}"
+        identity = replace(build.identity(config), node_name=name, node_id=str(uuid.uuid4()))
+        client = replace(
+            build.client_config(config), identity=identity, rpc_source=address, data_dir=None
+        )
+        with patch("proconsul.agent.client.LoopThread", _UNUSED_THREAD):
+            self._core = ClientCore(client, build.tls_config(config), _METRICS, CallLimit(_METRICS))
+        self._settings = AgentSettings(identity, is_server=False, address=address)
+        self._tokens, self._state = AgentTokens(), LocalState(name, update_interval_s=0)
+        self._tokens.load(dict.fromkeys(AgentTokenKind, token), {})
+        self.sync = AntiEntropy(
+            NodeIdentity.of(self._settings), self._state, self._core.call, self._tokens, _RNG,
+            self._settings.anti_entropy_s, lambda: count,
+        )  # fmt: skip
+        self.services = [f"s{(number + offset) % count}" for offset in range(INSTANCES)]
+        self.watched = [f"s{other}" for other in random.sample(range(count), WATCHES)]
+
+    async def register(self, server: ServerMeta, group: asyncio.TaskGroup) -> None:
+        """Starts anti-entropy in `group`, and returns when the catalog has this client's instances."""
+        self._core.router.add_server(AREA_LAN, server)
+        for name in self.services:
+            service = NodeService(id=name, service=name, port=80, weights=Weights(1, 1))
+            check = HealthCheck(check_id=name, name=name, service_id=name, status=PASSING)
+            self._state.add_service(service, self._token)
+            self._state.add_check(check, self._token, now=time.monotonic())
+        group.create_task(self.sync.run())
+        await self.sync.settled()
+
+    def watch(self, group: asyncio.TaskGroup, on_change: Callable[[float], None]) -> None:
+        """Starts the watches and periodic work. `on_change` gets the delay of each change, in seconds."""
+        for name in self.watched:
+            group.create_task(self._watch(name, on_change))
+        position = Coordinate([0.001] * 8, 0.5, 0.0, 0.0001)
+        pool = SimpleNamespace(member_count=lambda: self._count, coordinate=lambda: position)
+        sender = CoordinateSender(self._settings, pool, self._core.call, _RNG, self._tokens)
+        group.create_task(sender.run())
+        # In a datacenter that has run for long, the comparisons are spread evenly.
+        mean_s = 1.5 * self._settings.anti_entropy_s * scale_factor(self._count)
+        asyncio.get_running_loop().call_later(random.uniform(0, mean_s), self.sync.trigger_full)
+
+    def change(self, service: str) -> None:
+        """Changes the check of an instance. Its output is the time of the change."""
+        self._state.update_check(service, PASSING, str(time.monotonic()), time.monotonic())
+
+    def is_current(self, since: float) -> bool:
+        """Returns True if a server has confirmed all views after that time on the monotonic clock."""
+        age_ns = int((time.monotonic() - since) * 1e9)
+        requests = (
+            self._request(name, allow_stale=True, max_stale_duration_ns=age_ns)
+            for name in self.watched
+        )
+        return all(self._core.try_rpc(HEALTH_SERVICE_NODES, request) for request in requests)
+
+    def _request(self, service: str, **options: object) -> ServiceSpecificRequest:
+        return ServiceSpecificRequest(
+            datacenter="dc1", service_name=service, token=self._token, **options
+        )
+
+    async def _watch(self, service: str, on_change: Callable[[float], None]) -> None:
+        index, seen = 0, {""}
+        while True:
+            try:
+                request = self._request(service, min_query_index=index)
+                response = await self._core.call(HEALTH_SERVICE_NODES, request)
+            except ProconsulError:
+                await asyncio.sleep(RETRY_S)
+                continue
+            outputs = {check.output for row in response.nodes or () for check in row.checks}
+            for output in outputs - seen:
+                on_change(time.monotonic() - float(output))
+            index, seen = response.index, seen | outputs
