@@ -389,7 +389,7 @@ def _filled(type_: Any, depth: int = 0) -> Any:
     if type_ is ConfigEntry:
         return from_map({"Kind": "service-defaults", "Name": "web", "Protocol": "http"})
     if type_ is msgspec.Raw:
-        return raw_bytes(b"value")
+        return raw_bytes(b"2020-01-01T00:00:00Z")  # some byte fields must be times
     if origin is list:
         return [_filled(get_args(type_)[0], depth + 1)] if depth < 6 else []
     if origin is tuple:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Hashable
-from contextlib import closing, suppress
 from typing import Any
 
 from proconsul.domain.mesh_requests import ConfigEntryQuery
@@ -33,14 +32,17 @@ async def local_events(
     held: list[Any] | None = None
     while True:
         subscription = await publisher.subscribe(subject, token, index)
-        with closing(subscription), suppress(SubscriptionResetError):
+        try:
             if held is not None:
                 snapshot = await subscription.next()
                 steps, held = _delta(subject, held, snapshot.upserts, snapshot.index), None
                 yield await run_steps(steps, internal=True)
             while True:
                 yield await subscription.next()
-        index = 0
+        except SubscriptionResetError:
+            index = 0
+        finally:
+            subscription.close()
         if held is None:
             held = await run_steps(subscription.delivered_rows(), internal=True)
 
