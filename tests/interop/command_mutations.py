@@ -43,7 +43,7 @@ _AFTER_CONSUL_1_8 = frozenset({
     "DisableRedirects", "TLSServerName", "TCPUseTLS", "UDP", "H2PING", "H2PingUseTLS", "OSService",
     "FailuresBeforeWarning",
 })  # fmt: skip
-"""The peer drops these fields, and those that are `UNSET` by default."""
+"""Consul 1.8 drops these fields, and those that are `UNSET` by default."""
 
 
 class Field(NamedTuple):
@@ -54,23 +54,23 @@ class Field(NamedTuple):
     type: Any
 
 
-def fields_of(sample: Sample) -> list[Field]:
-    """Returns all fields of the sample's struct, at every level."""
+def fields_of(sample: Sample, *, is_current: bool = False) -> list[Field]:
+    """Returns all fields of the sample's struct, at every level, or only those of Consul 1.8."""
     type_ = METHODS[sample.rpc].request if sample.command is None else COMMAND_TYPES[sample.command]
-    return list(_below(Field(sample, (), type_)))
+    return list(_below(Field(sample, (), type_), is_current))
 
 
-def _below(field: Field) -> Iterator[Field]:
-    for key, type_ in _children(field):
+def _below(field: Field, is_current: bool) -> Iterator[Field]:
+    for key, type_ in _children(field, is_current):
         child = Field(field.sample, (*field.path, key), type_)
         yield child
-        yield from _below(child)
+        yield from _below(child, is_current)
 
 
-def _children(field: Field) -> Iterator[tuple[str | int, Any]]:
+def _children(field: Field, is_current: bool) -> Iterator[tuple[str | int, Any]]:
     sample, path, type_ = field.sample, field.path, non_optional(field.type)
     present = value_at(sample.body, path)
-    if path == ("Entry",):
+    if path == ("Entry",) and "Kind" in present:
         type_ = ENTRY_TYPES[present["Kind"]]
     elif path[-1:] == ("SidecarService",):
         type_ = ServiceBody if path.count("SidecarService") == 1 else None
@@ -82,7 +82,8 @@ def _children(field: Field) -> Iterator[tuple[str | int, Any]]:
         yield next(iter(present or ["item"])), get_args(type_)[1]
     elif isinstance(type_, type) and issubclass(type_, msgspec.Struct):
         for member in declared_fields(type_):
-            if member.default is msgspec.UNSET or member.encode_name in _AFTER_CONSUL_1_8:
+            is_later = member.default is msgspec.UNSET or member.encode_name in _AFTER_CONSUL_1_8
+            if is_later and not is_current:
                 continue
             if type_ is not TxnOp or member.encode_name in present:
                 yield member.encode_name, member.type

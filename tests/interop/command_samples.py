@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from proconsul.domain.acl.builtin import CURRENT_RULES
 from proconsul.domain.messages import MessageType as M
 
 ID, OTHER_ID = "abcdef01-0000-4000-8000-00000000000a", "abcdef01-0000-4000-8000-00000000000b"
@@ -171,4 +172,69 @@ SAMPLES = (
     Sample(None, {"TokenID": ID}, "ACL.TokenDelete"),
     Sample(None, {"PolicyID": ID}, "ACL.PolicyDelete"),
     Sample(None, {"RoleID": ID}, "ACL.RoleDelete"),
+)  # fmt: skip
+
+# -- what Consul 1.16 adds
+
+
+def _entry(op: str, entry: dict[str, Any]) -> Sample:
+    body = {"Op": op, "Entry": entry}
+    if op.startswith("delete"):
+        return Sample(M.CONFIG_ENTRY, body, "ConfigEntry.Delete")
+    return Sample(M.CONFIG_ENTRY, body, "ConfigEntry.Apply", "PUT /v1/config Entry")
+
+
+def _metadata(op: str, key: str, value: str = "true") -> Sample:
+    return Sample(M.SYSTEM_METADATA, {"Op": op, "Entry": {"Key": key, "Value": value}})
+
+
+_FLAGS = (
+    _metadata("upsert", "virtual-ips"),
+    _metadata("upsert", "virtual-ips-term-gateway"),
+    _metadata("upsert", "intention-format", "config-entry"),
+)
+_SOURCE = {"Name": "api", "Action": "deny", "Type": "consul"}
+_PERMISSION = {"Action": "allow", "HTTP": {"PathPrefix": "/"}}
+_CURRENT_ENTRIES: tuple[dict[str, Any], ...] = (
+    {"Kind": "mesh", "Name": "mesh", "AllowEnablingPermissiveMutualTLS": True},
+    {"Kind": "jwt-provider", "Name": "login", "JSONWebKeySet": {"Local": {"Filename": "/keys"}}},
+    {"Kind": "service-intentions", "Name": "redis", "Sources": [_SOURCE]},
+    {"Kind": "service-intentions", "Name": "api", "JWT": {"Providers": [{"Name": "login"}]},
+     "Sources": [{"Name": "redis", "Permissions": [_PERMISSION]}]},
+    {"Kind": "service-defaults", "Name": "billing", "Destination": {"Addresses": ["a.example"], "Port": 443}},
+    {"Kind": "service-defaults", "Name": "native", "MutualTLSMode": "permissive"},
+    {"Kind": "ingress-gateway", "Name": "wide", "Listeners": [_LISTENER | {"Services": [{"Name": "*"}]}]},
+    {"Kind": "terminating-gateway", "Name": "exit", "Services": [{"Name": "billing"}, {"Name": "native"}]},
+    {"Kind": "service-resolver", "Name": "redis", "Failover": {"*": {"Targets": [{"Service": "api"}]}}},
+)  # fmt: skip
+_MESH_SERVICES: tuple[dict[str, Any], ...] = (
+    {"ID": "native", "Service": "native", "Port": 82, "Connect": {"Native": True}},
+    {"ID": "exit", "Service": "exit", "Port": 83, "Kind": "terminating-gateway"},
+    {"ID": "mail", "Service": "mail", "Port": 84},
+    _PROXY | {"ID": "mail-proxy", "Service": "mail-proxy", "Proxy": {"DestinationServiceName": "mail"}},
+)  # fmt: skip
+_MUTATION = {"Destination": {"Name": "redis"}, "Source": {"Name": "api"}, "Value": _SOURCE}
+
+CURRENT_SETUP = (
+    *_FLAGS,
+    *(_register(Service=service) for service in _MESH_SERVICES),
+    *(sample for sample in SETUP if sample.command not in (M.ACL, M.INTENTION)),
+    *(_entry("upsert", entry) for entry in _CURRENT_ENTRIES[:5]),
+)
+CURRENT_SAMPLES = (
+    *SAMPLES,
+    *(_register(Service=service) for service in _MESH_SERVICES),
+    *(Sample(M.DEREGISTER, {"Node": "izmir", "ServiceID": service["ID"]}, "Catalog.Deregister")
+      for service in (_PROXY, *_MESH_SERVICES)),
+    *(_entry(op, entry) for op in ("upsert", "delete") for entry in _CURRENT_ENTRIES),
+    *(_entry(op, _ENTRIES[1]) for op in ("delete-cas", "upsert-with-status-cas")),
+    *(_metadata(op, "item") for op in ("upsert", "delete")),
+    *(Sample(M.INTENTION, {"Op": op, "Intention": {}, "Mutation": _MUTATION}) for op in ("upsert", "delete")),
+    *(Sample(M.UPDATE_VIRTUAL_IP, {"Service": {"ServiceName": {"Name": name}}, "ManualIPs": ["10.0.0.1"]})
+      for name in ("api", "native")),
+    *(Sample(M.ACL_POLICY_SET, {"Policies": [_POLICY | {"ID": id_, "Name": id_, "Rules": rules}]})
+      for id_, rules in CURRENT_RULES.items()),
+    Sample(M.ACL_POLICY_DELETE, {"PolicyIDs": list(CURRENT_RULES)}),
+    Sample(None, {"Service": "api", "ManualVIPs": ["10.0.0.1"]}, "Internal.AssignManualServiceVIPs"),
+    Sample(None, {"Op": "upsert", "Intention": _new(_INTENTION)}, "Intention.Apply"),
 )  # fmt: skip

@@ -18,6 +18,11 @@ from proconsul.wire import raft
 from proconsul.wire.gotime import ZERO_TIME_NS, encode_time
 
 _ZERO_TIME = encode_time(ZERO_TIME_NS)
+_ONE_SIDED_INDEXES = (
+    "proconsul.", "service-intentions", "node.", "node_last_extinction", "kind_service_names.",
+    "mesh-topology",
+)  # fmt: skip
+"""Only one of the programs maintains these blocking indexes. No command reads them (ADR 26)."""
 _RAFT, _TERM, _LEADER = b"\x01", 100, "127.0.0.1:1"
 
 
@@ -37,7 +42,9 @@ def archive_of(index: int, state: bytes) -> bytes:
     return archive.getvalue()
 
 
-def mixed_pair(agents: Agents, *, ours_leads: bool) -> tuple[AgentProcess, AgentProcess]:
+def mixed_pair(
+    agents: Agents, *, ours_leads: bool, consul: tuple[str, ...] = THEIRS
+) -> tuple[AgentProcess, AgentProcess]:
     """Starts a quorum of two voters, ours and Consul's, with default deny. `root` is the default token."""
     acl = {
         "enabled": True,
@@ -50,7 +57,7 @@ def mixed_pair(agents: Agents, *, ours_leads: bool) -> tuple[AgentProcess, Agent
             connect={"enabled": True}, log_level="info",
             performance=STEADY | {"raft_multiplier": 3 if leads else 10},
         )
-        for program, name, leads in ((OURS, "ours", ours_leads), (THEIRS, "theirs", not ours_leads))
+        for program, name, leads in ((OURS, "ours", ours_leads), (consul, "theirs", not ours_leads))
     ]  # fmt: skip
     theirs.start()
     ours.start("-retry-join", theirs.address)
@@ -89,13 +96,14 @@ def rows_of(state: bytes) -> set[str]:
     rows = set()
     for type_, record in records:
         row = _row(type_, record)
-        # No query reads the index that a renamed service leaves behind, and Consul lacks local indexes.
-        if (
-            type_ != MessageType.INDEX
-            or not row[0].startswith(("service.", "proconsul."))
-            or row[0] in living
-        ):
-            rows.add(f"{MessageType(type_).name} {_without_zeros(row)}")
+        if type_ == MessageType.INDEX:
+            key = row[0].removeprefix("peer.~:")
+            # No query reads the index that a renamed service leaves behind.
+            if key.startswith(_ONE_SIDED_INDEXES) or (
+                key.startswith("service.") and key not in living
+            ):
+                continue
+        rows.add(f"{MessageType(type_).name} {_without_zeros(row)}")
     return rows
 
 
@@ -155,8 +163,9 @@ def exchange(server: AgentProcess, data: bytes) -> tuple[Any, Any]:
 class ConsulFollower:
     """A real Consul server whose leader is the test. It has no vote, so it never calls an election."""
 
-    def __init__(self, agents: Agents) -> None:
-        self.agent = agents.make(THEIRS, f"follower{len(agents.all)}", log_level="error")
+    def __init__(self, agents: Agents, consul: tuple[str, ...] = THEIRS) -> None:
+        self.is_current = consul is not THEIRS
+        self.agent = agents.make(consul, f"follower{len(agents.all)}", log_level="error")
         del self.agent.config["data_dir"]
         self.restart()
 

@@ -2,6 +2,7 @@
 
 `command_mutations` derives the inputs from the structs. They take two routes: through the endpoints of the
 leader of a mixed quorum, and straight into the log, which also reaches the commands that only leaders write.
+`tests/current` runs the same tests with another fixture `consul`.
 
     FUZZ_SECONDS   of all tests together, with random seeds; without it, the seeds are fixed
     FUZZ_SEED      the first seed, to repeat a failure
@@ -20,13 +21,14 @@ import time
 import uuid
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from functools import cache
 from pathlib import Path
 from typing import Any
 
 import pytest
-from agent_support import AgentProcess, Agents, needs_consul, until
-from command_mutations import encoded, fields_of, mutated, value_at, values_for, with_value
-from command_samples import ID, OTHER_ID, SAMPLES, SETUP, Sample
+from agent_support import THEIRS, AgentProcess, Agents, needs_consul, until
+from command_mutations import Field, encoded, fields_of, mutated, value_at, values_for, with_value
+from command_samples import CURRENT_SAMPLES, CURRENT_SETUP, ID, OTHER_ID, SAMPLES, SETUP, Sample
 from replica_support import (
     ConsulFollower,
     archive_of,
@@ -39,6 +41,8 @@ from replica_support import (
 
 from proconsul.domain.base import decode, encode
 from proconsul.domain.commands import COMMAND_TYPES, check_command
+from proconsul.domain.later_use import unstorable
+from proconsul.domain.levels import Level
 from proconsul.domain.messages import MessageType
 from proconsul.state.fsm import Fsm
 from proconsul.util.errors import WireError
@@ -50,12 +54,19 @@ pytestmark = [*needs_consul, pytest.mark.timeout(300 + 2 * _SECONDS)]
 
 ROUND = 25
 """The replicas are compared after so many requests."""
-_FIELDS = [fields_of(sample) for sample in SAMPLES]
-_COMMANDS = [fields for fields in _FIELDS if fields[0].sample.command is not None]
-_REQUESTS = [fields for fields in _FIELDS if fields[0].sample.rpc]
 _CONSULS_OWN_PANIC = re.compile(r"radixIterator\)\.Next.*\n.*\n.*deleteServiceTxn")
 """Under any leader, Consul 1.8.7 may panic on deleting a service of two gateways, if one has a wildcard."""
-_SETUP_INDEXES = range(1, len(SETUP) + 1)
+_SETUP_INDEXES = range(1, len(CURRENT_SETUP) + 1)
+
+
+@cache
+def _fields(is_current: bool, *, of_requests: bool = False) -> list[list[Field]]:
+    """Returns the fields of each sample that is a command, or the request of an RPC."""
+    return [
+        fields_of(sample, is_current=is_current)
+        for sample in (CURRENT_SAMPLES if is_current else SAMPLES)
+        if (sample.rpc if of_requests else sample.command is not None)
+    ]
 
 
 def _seeds(count: int) -> Iterator[random.Random]:
@@ -69,9 +80,16 @@ def _seeds(count: int) -> Iterator[random.Random]:
 
 
 @pytest.fixture(scope="module")
-def follower(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsulFollower]:
+def consul() -> tuple[str, ...]:
+    return THEIRS
+
+
+@pytest.fixture(scope="module")
+def follower(
+    tmp_path_factory: pytest.TempPathFactory, consul: tuple[str, ...]
+) -> Iterator[ConsulFollower]:
     with closing(Agents(tmp_path_factory.mktemp("follower"))) as agents:
-        found = ConsulFollower(agents)
+        found = ConsulFollower(agents, consul)
         yield found
         assert "panic:" not in (log := found.agent.log()), log
 
@@ -91,7 +109,7 @@ def _assert_mutual_restore(follower: ConsulFollower, ours: bytes, theirs: bytes)
     fsm = Fsm()
     fsm.restore([theirs])
     follower.restore(ours)
-    assert differences(b"".join(fsm.snapshot()), follower.state()) == []
+    assert not (found := differences(b"".join(fsm.snapshot()), follower.state())), "\n".join(found)
 
 
 # -- straight into the log
@@ -113,7 +131,7 @@ _CHECKED_IDS = {
 """The endpoints of both programs make sure that these are UUIDs. The tests of quorums try other values."""
 
 
-def _proposed(sample: Sample, body: Any) -> list[bytes]:
+def _proposed(sample: Sample, body: Any, is_current: bool = False) -> list[bytes]:
     """Returns the log entry that our leader would make of a request, or nothing if it refuses it."""
     assert sample.command is not None
     for service in (value_at(body, ("Service",)), value_at(body, ("Ops", 0, "Service", "Service"))):
@@ -126,18 +144,21 @@ def _proposed(sample: Sample, body: Any) -> list[bytes]:
         new_id = uuid.uuid5(uuid.UUID(ID), ascii(body))  # leaders never use an ID twice
         body = with_value(body, ("Session", "ID"), str(new_id))
     try:
-        data = encode(decode(encoded(sample, body), COMMAND_TYPES[sample.command]))
+        request = decode(encoded(sample, body), COMMAND_TYPES[sample.command])
+        data = encode(request)
         check_command(sample.command, data)
     except WireError:
+        return []
+    if is_current and unstorable(request, "dc1", Level.CONSUL_1_16):
         return []
     return [bytes((sample.command,)) + data]
 
 
 @pytest.fixture(scope="module")
-def base() -> bytes:
+def base(follower: ConsulFollower) -> bytes:
     """A snapshot with the rows that the samples refer to."""
     fsm = Fsm()
-    for index, sample in zip(_SETUP_INDEXES, SETUP, strict=True):
+    for index, sample in enumerate(CURRENT_SETUP if follower.is_current else SETUP, 1):
         assert not isinstance(fsm.apply(index, _proposed(sample, sample.body)[0]), Exception)
     return b"".join(fsm.snapshot())
 
@@ -155,7 +176,7 @@ def _assert_same_effect(follower: ConsulFollower, base: bytes, commands: list[by
 
 
 def test_every_command_type_that_consul_knows_has_a_sample() -> None:
-    assert COMMAND_TYPES.keys() - {sample.command for sample in SAMPLES} == {
+    assert COMMAND_TYPES.keys() - {sample.command for sample in CURRENT_SAMPLES} == {
         MessageType.RECORD,  # never proposed beside Consul
         MessageType.SERVICE_INTENTIONS,
     }
@@ -165,7 +186,7 @@ def test_every_value_in_every_field_has_the_same_effect(
     follower: ConsulFollower, base: bytes
 ) -> None:
     tried = set[tuple[object, ...]]()
-    for field in (field for fields in _COMMANDS for field in fields):
+    for field in (field for fields in _fields(follower.is_current) for field in fields):
         sample = field.sample
         place = (sample.command if len(field.path) < 3 else None, field.path[-3:], field.type)
         if place not in tried or _SECONDS:
@@ -173,7 +194,11 @@ def test_every_value_in_every_field_has_the_same_effect(
             bodies = [
                 with_value(sample.body, field.path, value) for value in values_for(field, [1])
             ]
-            if commands := [command for body in bodies for command in _proposed(sample, body)]:
+            if commands := [
+                command
+                for body in bodies
+                for command in _proposed(sample, body, follower.is_current)
+            ]:
                 print(sample.command, field.path)
                 _assert_same_effect(follower, base, commands)
 
@@ -181,8 +206,10 @@ def test_every_value_in_every_field_has_the_same_effect(
 def test_random_histories_have_the_same_effect(follower: ConsulFollower, base: bytes) -> None:
     for rng in _seeds(100):
         commands = []
-        for fields in rng.choices(rng.sample(_COMMANDS, 10), k=ROUND):
-            commands += _proposed(fields[0].sample, mutated(rng, fields, _SETUP_INDEXES))
+        for fields in rng.choices(rng.sample(_fields(follower.is_current), 10), k=ROUND):
+            commands += _proposed(
+                fields[0].sample, mutated(rng, fields, _SETUP_INDEXES), follower.is_current
+            )
         with _unless_own_panic(follower.agent):
             _assert_same_effect(follower, base, commands)
             continue
@@ -265,10 +292,10 @@ def test_no_request_harms_a_mixed_quorum(
     seeds = _seeds(20)
     for attempt in itertools.count():
         with closing(Agents(tmp_path / str(attempt))) as agents:
-            ours, theirs = mixed_pair(agents, ours_leads=ours_leads)
+            ours, theirs = mixed_pair(agents, ours_leads=ours_leads, consul=follower.agent.command)
             leader = ours if ours_leads else theirs
             with _unless_own_panic(theirs):
-                for _ in _rounds(leader, base, seeds):
+                for _ in _rounds(leader, base, seeds, follower.is_current):
                     _assert_mutual_restore(follower, *assert_equal_replicas(ours, theirs))
                     _assert_readable(ours, theirs)
                 assert "Traceback" not in (log := ours.log()), log[log.find("Traceback") :][:4000]
@@ -276,13 +303,15 @@ def test_no_request_harms_a_mixed_quorum(
                 return
 
 
-def _rounds(leader: AgentProcess, base: bytes, seeds: Iterator[random.Random]) -> Iterator[None]:
+def _rounds(
+    leader: AgentProcess, base: bytes, seeds: Iterator[random.Random], is_current: bool
+) -> Iterator[None]:
     """Sends the requests of each seed, and yields. Every fifth round begins with a restore."""
-    start = _with_rows(leader, base)
+    start, requests = _with_rows(leader, base), _fields(is_current, of_requests=True)
     for number, rng in enumerate(seeds):
         if number % 5 == 0:
             until(lambda: leader.request("PUT", "/v1/snapshot", start)[0] == 200)
-        for fields in rng.choices(rng.sample(_REQUESTS, 10) + _REQUESTS[:2], k=ROUND):
+        for fields in rng.choices(rng.sample(requests, 10) + requests[:2], k=ROUND):
             sample, body = fields[0].sample, mutated(rng, fields, _SETUP_INDEXES)
             if leader.ours or not _harms_consul_itself(body):
                 print(sample.rpc, ascii(body), end=" -> ")
@@ -300,4 +329,6 @@ def _with_rows(server: AgentProcess, base: bytes) -> bytes:
     """Returns an archive with the server's state and the rows of `base`."""
     index, own = saved_state(server)
     header = size_of_first(own)
-    return archive_of(index + len(SETUP), own[:header] + base[size_of_first(base) :] + own[header:])
+    return archive_of(
+        index + len(_SETUP_INDEXES), own[:header] + base[size_of_first(base) :] + own[header:]
+    )

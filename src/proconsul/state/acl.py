@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
+from proconsul.domain.acl import builtin
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL, token_of
@@ -30,7 +31,6 @@ Named = TypeVar("Named", t.ACLPolicy, t.ACLRole)
 
 BOOTSTRAP = "acl-token-bootstrap"
 """Index of the last bootstrap."""
-_BUILTIN = "builtin global-management policy is not permitted"
 
 
 # --- tokens
@@ -60,6 +60,8 @@ def _set_token(
     if options.from_replication and token.local:
         raise StateError("Cannot replicate local tokens")
     original = TOKENS.rows(tx.t).get(token.secret_id)
+    if tx.t.has_current_rules and not legacy and (original is None or original.accessor_id):
+        original = TOKENS.named(tx.t, uuid_key(token.accessor_id))
     if options.cas and token.modify_index != (original.modify_index if original else 0):
         return
     if legacy and original is not None:
@@ -77,6 +79,10 @@ def _set_token(
     _check_token(tx, token, options)
     if original is not None and original.accessor_id not in ("", token.accessor_id):
         raise StateError("The ACL Token AccessorID field is immutable")
+    if original is not None and original.secret_id != token.secret_id:
+        raise StateError("The ACL Token SecretID field is immutable")
+    if original is None:
+        TOKENS.delete(tx, token.secret_id)  # Consul 1.16 replaces a token with the same secret
     TOKENS.put(tx, token.hashed() if is_nil(token.raw_hash) else token, unknown)
 
 
@@ -169,20 +175,26 @@ def _set_policies(tx: Transaction, body: bytes) -> None:
     for policy, rest in each_with_unknown(request.policies, unknown, b"Policies"):
         _need(POLICIES, ID=policy.id, Name=policy.name)
         existing = POLICIES.rows(tx.t).get(uuid_key(policy.id))
-        if existing is not None and policy.id == t.POLICY_MANAGEMENT_ID:
-            if policy.rules != t.MANAGEMENT_RULES:
-                raise StateError(f"Changing the Rules for the {_BUILTIN}")
+        if existing is not None and (rules := _builtin_rules(tx).get(policy.id)):
+            refusal = f"{builtin.NAMES[policy.id]} policy is not permitted"
+            # A leader of Consul 1.16 writes its text before it sets the flag that selects its rules.
+            if policy.rules not in (rules, builtin.CURRENT_RULES[policy.id]):
+                raise StateError(f"Changing the Rules for the {refusal}")
             if policy.datacenters:
-                raise StateError(f"Changing the Datacenters of the {_BUILTIN}")
+                raise StateError(f"Changing the Datacenters of the {refusal}")
         _check_name(tx, POLICIES, policy)
         POLICIES.put(tx, policy, rest)
+
+
+def _builtin_rules(tx: Transaction) -> dict[str, str]:
+    return builtin.CURRENT_RULES if tx.t.has_current_rules else builtin.RULES_1_8
 
 
 def _delete_policies(tx: Transaction, body: bytes) -> None:
     for policy_id in decode(body, r.ACLPolicyBatchDeleteRequest).policy_ids or ():
         key = uuid_key(policy_id)
-        if key == t.POLICY_MANAGEMENT_ID and key in POLICIES.rows(tx.t):
-            raise StateError(f"Deletion of the {_BUILTIN}")
+        if key in _builtin_rules(tx) and key in POLICIES.rows(tx.t):
+            raise StateError(f"Deletion of the {builtin.NAMES[key]} policy is not permitted")
         POLICIES.delete(tx, key)
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from proconsul.domain.catalog import PERMISSIVE
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.discovery_chain.graph import ChainError, Graph
 from proconsul.domain.discovery_chain.types import RESOLVER, ChainEntries
@@ -31,6 +32,8 @@ def check(tables: Tables, kind: str, name: str, proposed: c.ConfigEntry | None) 
         kind == c.PROXY_DEFAULTS and name != c.PROXY_CONFIG_GLOBAL
     ):
         return
+    if tables.has_current_rules and proposed and (problem := permissive_problem(tables, proposed)):
+        raise StateError(problem)
     _check_other_gateway(tables, kind, name)
     if kind == c.INGRESS_GATEWAY and proposed is None:
         return
@@ -61,6 +64,20 @@ def as_consul_loads(service: str, entries: ChainEntries) -> ChainEntries:
         entries,
         splitter=lambda name: None if name == service else entries.splitter(name),
         resolver=lambda name: None if name == service else entries.resolver(name),
+    )
+
+
+def permissive_problem(tables: Tables, entry: c.ConfigEntry) -> str | None:
+    """Returns an error if the entry turns permissive mode on, and the entry `mesh` does not allow that."""
+    stored = tables.config_entries.get(entry_key(entry.KIND, entry.name))
+    old, new = (getattr(version, "mutual_tls_mode", "") for version in (stored, entry))
+    mesh = tables.config_entries.get(entry_key(c.MESH, c.MESH))
+    is_allowed = isinstance(mesh, c.MeshConfigEntry) and mesh.allow_enabling_permissive_mutual_tls
+    if new != PERMISSIVE or old == PERMISSIVE or is_allowed:
+        return None
+    return (
+        "cannot set MutualTLSMode=permissive because AllowEnablingPermissiveMutualTLS=false "
+        "in the mesh config entry"
     )
 
 

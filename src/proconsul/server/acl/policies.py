@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from proconsul.domain.acl import builtin
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.identities import linked_policies
@@ -19,12 +20,6 @@ from proconsul.server.reads import RequestError, meta, read
 from proconsul.state.keys import uuid_key
 from proconsul.state.table import POLICIES
 from proconsul.util.gocase import go_lower
-
-_BUILTIN = {
-    t.POLICY_MANAGEMENT_ID: ("builtin global-management", t.MANAGEMENT_RULES),
-    READ_ONLY.id: (READ_ONLY.name, READ_ONLY.rules),
-}
-"""By ID: the name in errors, and the rules."""
 
 
 class Policies:
@@ -88,13 +83,16 @@ class Policies:
         require(call.authorizer.acl_write())
         await store_if_linked(self._system, [t.ACLLink(request.policy.id)])
         policy = identified(self._rows, POLICIES, request.policy)
-        if policy.id in _BUILTIN:
-            name, rules = _BUILTIN[policy.id]
+        if name := builtin.NAMES.get(policy.id):
+            stored = self._rows.by_id(POLICIES, policy.id).value
             if policy.datacenters is not None:
                 raise RequestError(
                     f"Changing the Datacenters of the {name} policy is not permitted"
                 )
-            if policy.rules != rules:
+            if stored is None or policy.rules not in (
+                stored.rules,
+                builtin.CURRENT_RULES[policy.id],
+            ):
                 raise RequestError(f"Changing the Rules for the {name} policy is not permitted")
         if go_lower(policy.name).startswith("builtin/") and policy.id != READ_ONLY.id:
             raise RequestError(
@@ -110,8 +108,8 @@ class Policies:
 
     async def delete(self, request: r.ACLPolicyDeleteRequest, call: Call) -> str:
         require(call.authorizer.acl_write())
-        if builtin := _BUILTIN.get(uuid_key(request.policy_id)):
-            raise RequestError(f"Delete operation not permitted on the {builtin[0]} policy")
+        if name := builtin.NAMES.get(uuid_key(request.policy_id)):
+            raise RequestError(f"Delete operation not permitted on the {name} policy")
         policy = self._rows.by_id(POLICIES, request.policy_id).value
         if policy is None:
             return ""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 
+from proconsul.domain.acl import builtin
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.messages import MessageType
@@ -24,7 +25,7 @@ READ_ONLY = t.ACLPolicy(
     id=t.POLICY_READ_ONLY_ID,
     name="builtin/global-read-only",
     description="A built-in policy that grants read-only access to all Consul features",
-    rules=t.MANAGEMENT_RULES.replace('"write"', '"read"') + '\nmesh = "read"\npeering = "read"',
+    rules=builtin.CURRENT_RULES[t.POLICY_READ_ONLY_ID],
 ).hashed()
 
 

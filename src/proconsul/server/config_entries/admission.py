@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from proconsul.domain.bounds import REPEATED_BYTES_MAX, size_of, too_long
-from proconsul.domain.catalog import PERMISSIVE
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.discovery_chain.graph import (
     COST_MAX,
@@ -24,7 +23,7 @@ from proconsul.domain.discovery_chain.types import ChainEntries
 from proconsul.domain.gateways import services_behind
 from proconsul.server.acl.filtering import require
 from proconsul.server.reads import RequestError, refuse
-from proconsul.state.config_graph import affected_chains
+from proconsul.state.config_graph import affected_chains, permissive_problem
 from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
@@ -63,16 +62,7 @@ def check_derived_rows(store: Store, entry: c.ConfigEntry) -> None:
 
 def check_permissive(store: Store, entry: c.ConfigEntry) -> None:
     """Raises `RequestError` if the entry turns permissive mode on, and the entry `mesh` does not allow it."""
-    stored = store.config_entries.find(entry.KIND, entry.name)
-    old, new = (getattr(version, "mutual_tls_mode", "") for version in (stored, entry))
-    if new != PERMISSIVE or old == PERMISSIVE:
-        return
-    mesh = store.config_entries.of_type(c.MeshConfigEntry, c.MESH).value
-    if mesh is None or not mesh.allow_enabling_permissive_mutual_tls:
-        raise RequestError(
-            "cannot set MutualTLSMode=permissive because AllowEnablingPermissiveMutualTLS=false "
-            "in the mesh config entry"
-        )
+    refuse(permissive_problem(store.tables, entry))
 
 
 def check_chain_sizes(store: Store, entry: c.ConfigEntry, *, deleted: bool = False) -> Steps[None]:

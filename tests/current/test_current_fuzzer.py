@@ -1,0 +1,24 @@
+"""The differential fuzzer beside today's Consul, with today's commands, kinds and fields.
+
+FUZZ_SECONDS=900 make interop-current CONSUL=/usr/bin/consul ARGS="-k test_current_fuzzer"
+"""
+
+from __future__ import annotations
+
+import pytest
+from agent_support import current
+from test_command_fuzzer import (  # noqa: F401 - pytest collects them
+    base,
+    follower,
+    pytestmark,
+    test_both_programs_take_the_same_letters_for_equal,
+    test_every_value_in_every_field_has_the_same_effect,
+    test_no_request_harms_a_mixed_quorum,
+    test_random_histories_have_the_same_effect,
+    test_spellings_of_names_have_the_same_effect,
+)
+
+
+@pytest.fixture(scope="module")
+def consul() -> tuple[str, ...]:
+    return current()
