@@ -115,7 +115,10 @@ def _index_key(key: bytes) -> str:
 def _row(type_: int, record: Any) -> Any:
     if type_ == MessageType.CONFIG_ENTRY:
         entry = _values(record)[1][b"Entry"]
-        return _values(entry)[0] if isinstance(entry, bytes) else entry
+        # Consul derives the hash and the protocol of `proxy-defaults` anew in each restore.
+        entry = _values(entry)[0] | {b"Protocol": None} if isinstance(entry, bytes) else entry
+        implied = {b"Kind": b"mesh", b"Name": b"mesh"} if _values(record)[0] == b"mesh" else {}
+        return implied | entry | {b"Hash": None}
     if type_ == MessageType.INDEX:
         return [_index_key(record[b"Key"]), record[b"Value"]]
     if type_ == MessageType.REGISTER and record[b"Service"]:
