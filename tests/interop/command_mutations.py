@@ -83,7 +83,13 @@ def _children(field: Field, is_current: bool) -> Iterator[tuple[str | int, Any]]
     elif isinstance(type_, type) and issubclass(type_, msgspec.Struct):
         for member in declared_fields(type_):
             is_later = member.default is msgspec.UNSET or member.encode_name in _AFTER_CONSUL_1_8
-            if is_later and not is_current:
+            # Known differences (ADR 26): these copies have no effect, and are not kept exactly.
+            is_copy = (
+                "SidecarService" in path
+                or member.encode_name == "PeerMeta"
+                or ("MeshGateways" in path and member.encode_name == "Ports")
+            )
+            if is_later and (is_copy or not is_current):
                 continue
             if type_ is not TxnOp or member.encode_name in present:
                 yield member.encode_name, member.type
@@ -123,6 +129,17 @@ def mutated(rng: random.Random, fields: Sequence[Field], indexes: Sequence[int])
     for field in rng.choices(fields, weights, k=rng.choice((1, 1, 2))):
         body = with_value(body, field.path, rng.choice(values_for(field, indexes)))
     return body
+
+
+def with_visible_change(tree: Any, meta: str = "NodeMeta") -> Any:
+    """Repeats `Locality` and `SocketPath` in the metadata. Consul drops a change of these alone (ADR 26)."""
+    if isinstance(tree, list):
+        return [with_visible_change(item, "Meta") for item in tree]
+    if not isinstance(tree, dict):
+        return tree
+    tree = {key: with_visible_change(item, "Meta") for key, item in tree.items()}
+    values = [item for item in tree.items() if item[0] in ("Locality", "SocketPath")]
+    return tree | {meta: {"copy": ascii(values)}} if values else tree
 
 
 def value_at(tree: Any, path: Path) -> Any:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import re
 import socket
 from collections.abc import Sequence
 from typing import Any
@@ -125,6 +126,8 @@ def _row(type_: int, record: Any) -> Any:
         return [record[b"Node"], record[b"Service"]]
     if type_ == MessageType.REGISTER and record[b"Check"]:
         return record[b"Check"]
+    if type_ == MessageType.REGISTER:
+        return record | {b"Locality": None}  # Consul 1.16 leaves it out of its snapshots
     return record
 
 
@@ -140,9 +143,11 @@ def _without_zeros(value: Any) -> Any:
     return None if value == _ZERO_TIME else value or None
 
 
-def differences(ours: bytes, theirs: bytes) -> list[str]:
+def differences(ours: bytes, theirs: bytes, *, is_restored: bool = False) -> list[str]:
     """Returns the rows that only one of two snapshots has."""
     mine, other = rows_of(ours), rows_of(theirs)
+    if is_restored:  # Consul 1.16 loses manual virtual IPs in a restore
+        mine = {re.sub(r"b'ManualIPs': \[.*?\], ", "", row) for row in mine}
     if any(row.startswith("ACL_AUTH_METHOD") for row in other):
         # Consul 1.8.7 writes only its first auth method into a snapshot.
         mine = {row for row in mine if row in other or not row.startswith("ACL_AUTH_METHOD")}

@@ -27,7 +27,16 @@ from typing import Any
 
 import pytest
 from agent_support import THEIRS, AgentProcess, Agents, needs_consul, until
-from command_mutations import Field, encoded, fields_of, mutated, value_at, values_for, with_value
+from command_mutations import (
+    Field,
+    encoded,
+    fields_of,
+    mutated,
+    value_at,
+    values_for,
+    with_value,
+    with_visible_change,
+)
 from command_samples import CURRENT_SAMPLES, CURRENT_SETUP, ID, OTHER_ID, SAMPLES, SETUP, Sample
 from replica_support import (
     ConsulFollower,
@@ -40,10 +49,11 @@ from replica_support import (
 )
 
 from proconsul.domain.base import decode, encode
-from proconsul.domain.commands import COMMAND_TYPES, check_command
+from proconsul.domain.commands import COMMAND_TYPES, adapt_command, check_command
 from proconsul.domain.later_use import unstorable
 from proconsul.domain.levels import Level
 from proconsul.domain.messages import MessageType
+from proconsul.domain.validate import is_uuid
 from proconsul.state.fsm import Fsm
 from proconsul.util.errors import WireError
 from proconsul.wire.msgpack import size_of_first
@@ -109,7 +119,9 @@ def _assert_mutual_restore(follower: ConsulFollower, ours: bytes, theirs: bytes)
     fsm = Fsm()
     fsm.restore([theirs])
     follower.restore(ours)
-    assert not (found := differences(b"".join(fsm.snapshot()), follower.state())), "\n".join(found)
+    assert not (
+        found := differences(b"".join(fsm.snapshot()), follower.state(), is_restored=True)
+    ), "\n".join(found)
 
 
 # -- straight into the log
@@ -131,6 +143,18 @@ _CHECKED_IDS = {
 """The endpoints of both programs make sure that these are UUIDs. The tests of quorums try other values."""
 
 
+def _is_refused_by_endpoints(sample: Sample, body: Any) -> bool:
+    """Returns True for values that only Consul 1.16 is sensitive to. The tests of quorums try them."""
+    node = value_at(body, ("Ops", 0, "Node"))
+    ids = (value_at(body, ("ID",)), value_at(node, ("Node", "ID")))
+    if value_at(node, ("Verb",)) != "get" and any(id_ and not is_uuid(str(id_)) for id_ in ids):
+        return True
+    kind, entry = value_at(sample.body, ("Entry", "Kind")), value_at(body, ("Entry",))
+    if kind == "service-intentions" or value_at(body, ("Mutation",)):
+        return bool(re.search(r"'(Namespace|Partition)': '[^']", repr(body)))
+    return bool(kind == "mesh" and value_at(entry, ("Name",)) != "mesh")
+
+
 def _proposed(sample: Sample, body: Any, is_current: bool = False) -> list[bytes]:
     """Returns the log entry that our leader would make of a request, or nothing if it refuses it."""
     assert sample.command is not None
@@ -140,11 +164,17 @@ def _proposed(sample: Sample, body: Any, is_current: bool = False) -> list[bytes
     for path in _CHECKED_IDS.get(sample.command, ()):
         if value_at(body, path[:-1]) and len(str(value_at(body, path))) != len(ID):
             return []
+    if is_current and _is_refused_by_endpoints(sample, body):
+        return []
     if sample.command is MessageType.SESSION and body["Op"] == "create" and body is not sample.body:
         new_id = uuid.uuid5(uuid.UUID(ID), ascii(body))  # leaders never use an ID twice
         body = with_value(body, ("Session", "ID"), str(new_id))
     try:
-        request = decode(encoded(sample, body), COMMAND_TYPES[sample.command])
+        request = decode(encoded(sample, with_visible_change(body)), COMMAND_TYPES[sample.command])
+        if is_current:
+            request = adapt_command(
+                request, has_current_rules=True, level=lambda: Level.CONSUL_1_16
+            )
         data = encode(request)
         check_command(sample.command, data)
     except WireError:
@@ -312,7 +342,10 @@ def _rounds(
         if number % 5 == 0:
             until(lambda: leader.request("PUT", "/v1/snapshot", start)[0] == 200)
         for fields in rng.choices(rng.sample(requests, 10) + requests[:2], k=ROUND):
-            sample, body = fields[0].sample, mutated(rng, fields, _SETUP_INDEXES)
+            sample, body = (
+                fields[0].sample,
+                with_visible_change(mutated(rng, fields, _SETUP_INDEXES)),
+            )
             if leader.ours or not _harms_consul_itself(body):
                 print(sample.rpc, ascii(body), end=" -> ")
                 print(_send(leader, rng, sample, body)[:150])

@@ -7,24 +7,33 @@ than ours. Whether the state accepts the command is decided later, when it is ap
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
+from msgspec.structs import astuple, replace
+
 from proconsul.domain import connect as ca
+from proconsul.domain.acl import builtin
 from proconsul.domain.acl import requests as acl
-from proconsul.domain.base import decode, is_byte_field, is_nil
+from proconsul.domain.base import GoStruct, decode, is_byte_field, is_nil
 from proconsul.domain.catalog import DeregisterRequest, RegisterRequest
 from proconsul.domain.config_entries.kinds import (
     DELETE,
+    DELETE_CAS,
     ENTRY_TYPES,
     ConfigEntry,
+    IngressGatewayConfigEntry,
     ProxyConfigEntry,
+    ServiceConfigEntry,
     ServiceSplitterConfigEntry,
 )
 from proconsul.domain.config_entries.messages import ConfigEntryRequest, open_request
+from proconsul.domain.config_entries.upstream_config import PassiveHealthCheck
 from proconsul.domain.coordinate import NodeCoordinate
 from proconsul.domain.federation import FederationStateRequest
-from proconsul.domain.intention import IntentionRequest
+from proconsul.domain.intention import IntentionMutation, IntentionRequest
 from proconsul.domain.kv import KVSRequest, TombstoneRequest
+from proconsul.domain.levels import Level
 from proconsul.domain.loose_fields import check_loose_fields
 from proconsul.domain.messages import MessageType
 from proconsul.domain.operator import AutopilotSetConfigRequest
@@ -79,7 +88,7 @@ def check_command(type_: MessageType, body: bytes) -> None:
     if request_type is ConfigEntryRequest:
         op, kind, body = open_request(body)
         request: Any = decode(body, ENTRY_TYPES.get(kind, ConfigEntry))
-        if op != DELETE:
+        if op not in (DELETE, DELETE_CAS):
             _refuse_nul(request.name, *(name for _, name in request.linked_names()))
             if request.kind != kind:
                 raise WireError(f"Kind must be {kind}")
@@ -90,6 +99,21 @@ def check_command(type_: MessageType, body: bytes) -> None:
     for struct in request if isinstance(request, list) else (request,):
         check_loose_fields(struct)
         _check_for_consul(struct)
+
+
+def adapt_command(request: Any, *, has_current_rules: bool, level: Callable[[], Level]) -> Any:
+    """Returns a request in the form that has the same effect on all servers in Raft, of this `level`."""
+    if isinstance(request, acl.ACLPolicyBatchSetRequest | acl.ACLPolicyBatchDeleteRequest):
+        is_current = has_current_rules or level() == Level.CONSUL_1_16
+        return builtin.with_rules(
+            request, builtin.CURRENT_RULES if is_current else builtin.RULES_1_8
+        )
+    # The type of a token repeats its link to the management policy. Consul 1.16 drops it.
+    if isinstance(request, acl.ACLTokenBatchSetRequest) and level() == Level.CONSUL_1_16:
+        return replace(request, tokens=[replace(token, type="") for token in request.tokens or ()])
+    if isinstance(request, acl.ACLTokenBootstrapRequest) and level() == Level.CONSUL_1_16:
+        return replace(request, token=replace(request.token, type=""))
+    return request
 
 
 def _check_for_consul(request: object) -> None:
@@ -110,6 +134,12 @@ def _check_for_consul(request: object) -> None:
         case ProxyConfigEntry(config=config) if config:
             if problem := free_form_problem(config, "Config", nulls=False):
                 raise WireError(problem)
+        case ServiceConfigEntry() | IngressGatewayConfigEntry():
+            _check_passive_health(request)
+        case IntentionRequest(
+            op="create" | "update" | "upsert", mutation=IntentionMutation(value=None)
+        ):
+            raise WireError("the mutation lacks the source that it should write")
         case ServiceSplitterConfigEntry(splits=splits):
             if any(abs(split.weight) > _FLOAT32_MAX for split in splits or ()):
                 raise WireError("Splits: a Weight is too large")
@@ -127,6 +157,17 @@ def _check_for_consul(request: object) -> None:
             raise WireError(f"{type(request).__name__} lacks the row that it should write")
         case _:
             pass
+
+
+def _check_passive_health(value: object) -> None:
+    """Consul has 32 bits for these numbers. Our type is wider, because earlier logs may have larger ones."""
+    if isinstance(value, PassiveHealthCheck):
+        numbers = (value.max_failures, value.enforcing_consecutive_5xx, value.max_ejection_percent)
+        if any((number or 0) >> 32 for number in numbers):
+            raise WireError("PassiveHealthCheck: a number is larger than 4294967295")
+    elif isinstance(value, GoStruct | list):
+        for item in value if isinstance(value, list) else astuple(value):
+            _check_passive_health(item)
 
 
 def _check_operation(op: TxnOp) -> None:

@@ -11,7 +11,7 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from proconsul.domain.base import GoStruct, prepared
+from proconsul.domain.base import GoStruct, Uint64, prepared
 from proconsul.domain.errors import DomainError
 
 T = TypeVar("T")
@@ -27,8 +27,8 @@ class SystemMetadataEntry(GoStruct, frozen=True, gc=False):
 
     key: str = ""
     value: str = ""
-    create_index: int = 0
-    modify_index: int = 0
+    create_index: Uint64 = 0
+    modify_index: Uint64 = 0
 
 
 class SystemMetadataRequest(GoStruct, frozen=True, gc=False):

@@ -10,8 +10,9 @@ from ipaddress import IPv4Network
 from msgspec import UNSET, Raw, UnsetType, field
 from msgspec.structs import replace
 
+from proconsul.domain import mesh_requests
 from proconsul.domain.base import NIL, GoStruct, Uint64, bytes_of, raw_bytes
-from proconsul.domain.catalog import NodeService, ServiceName, Upstream
+from proconsul.domain.catalog import NodeService, Upstream
 from proconsul.domain.config_entries.destination import DestinationConfig
 from proconsul.domain.options import QueryMeta, QueryOptions, WriteRequest
 
@@ -25,11 +26,9 @@ TAG = "consul-virtual"
 GATEWAY_TAG = f"{TAG}:"
 
 
-class PeeredServiceName(GoStruct, frozen=True, gc=False):
+class AddressOwner(mesh_requests.PeeredServiceName, frozen=True, gc=False):
     """A service of this datacenter, or one that is imported from `peer`."""
 
-    service_name: ServiceName = ServiceName()
-    peer: str = ""
     name: str | UnsetType = UNSET
     """Snapshots of Consul 1.11 and 1.12 have this in place of `service_name`."""
 
@@ -37,7 +36,7 @@ class PeeredServiceName(GoStruct, frozen=True, gc=False):
 class ServiceVirtualIP(GoStruct, frozen=True, gc=False):
     """The addresses of one service. As a command, it replaces `manual_ips`."""
 
-    service: PeeredServiceName = PeeredServiceName()
+    service: AddressOwner = AddressOwner()
     raw_ip: Raw = field(default=NIL, name="IP")
     """The offset in `VIRTUAL_NETWORK`, as the 16 bytes of a `net.IP`."""
     manual_ips: list[str] | None = field(default=None, name="ManualIPs")
@@ -108,4 +107,4 @@ class ManualVIPsRequest(WriteRequest, frozen=True, gc=False):
 
 class ManualVIPsResponse(GoStruct, frozen=True, gc=False):
     found: bool = False
-    unassigned_from: list[PeeredServiceName] | None = None
+    unassigned_from: list[AddressOwner] | None = None

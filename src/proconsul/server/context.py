@@ -15,8 +15,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from proconsul.cluster.rate import Signal
 from proconsul.cluster.versions import level_of
-from proconsul.domain.acl import builtin
-from proconsul.domain.commands import check_command
+from proconsul.domain.commands import adapt_command, check_command
 from proconsul.domain.errors import DomainError
 from proconsul.domain.later_use import is_portable, unstorable
 from proconsul.domain.levels import Level
@@ -216,10 +215,9 @@ class ServerContext:
             problem := unstorable(request, self.datacenter, self.level())
         ):
             raise StateError(problem)
-        if type_ in (MessageType.ACL_POLICY_SET, MessageType.ACL_POLICY_DELETE):
-            is_current = self.store.tables.has_current_rules or self.level() == Level.CONSUL_1_16
-            rules = builtin.CURRENT_RULES if is_current else builtin.RULES_1_8
-            request = builtin.adapt_command(request, rules)
+        request = adapt_command(
+            request, has_current_rules=self.store.tables.has_current_rules, level=self.level
+        )
         data = encode_command(type_, request)
         if may_ignore:
             data = bytes((type_ | IGNORE_UNKNOWN_TYPE_FLAG,)) + data[1:]

@@ -14,10 +14,12 @@ from msgspec.structs import replace
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.messages import (
     IndexedGenericConfigEntries,
+    as_consul_checks,
     open_request,
     snapshot_record,
 )
 from proconsul.domain.config_entries.opaque import OPAQUE_KINDS, lacking_fields, opaque
+from proconsul.domain.config_entries.service_defaults import default_protocol
 from proconsul.domain.intention_mutation import written_over
 from proconsul.domain.messages import MessageType
 from proconsul.domain.unknown_fields import Unknown, decode_whole, encode_whole
@@ -59,21 +61,29 @@ def apply(tx: Transaction, body: bytes) -> bool | None:
         case c.UPSERT_CAS if entry.modify_index != (existing.modify_index if existing else 0):
             return False
         case c.UPSERT | c.UPSERT_CAS:
-            _write(tx, existing, entry, unknown)
+            checked = as_consul_checks(entry, struct) if tx.t.has_current_rules else None
+            _write(tx, existing, entry, unknown, checked)
             return True
         case _:
             raise StateError(f"invalid config entry operation type: {op}")
 
 
 def _write(
-    tx: Transaction, existing: c.ConfigEntry | None, entry: c.ConfigEntry, unknown: Unknown
+    tx: Transaction,
+    existing: c.ConfigEntry | None,
+    entry: c.ConfigEntry,
+    unknown: Unknown,
+    checked: c.ConfigEntry | None = None,
 ) -> None:
     if isinstance(entry, c.ServiceIntentionsConfigEntry) and isinstance(existing, type(entry)):
         entry, lost_id = written_over(entry, existing)
         if lost_id:
             raise StateError(f"a source of {go_quote(entry.name)} cannot get another LegacyID")
-    config_graph.check(tx.t, entry.KIND, entry.name, entry)
-    intention_graph.check(tx.t, entry.KIND, entry.name, entry)
+    config_graph.check(tx.t, entry.KIND, entry.name, checked or entry)
+    intention_graph.check(tx.t, entry.KIND, entry.name, checked or entry)
+    protocol = default_protocol(entry) if isinstance(entry, c.ProxyConfigEntry) else None
+    if tx.t.has_current_rules and isinstance(protocol, list | dict):
+        raise StateError("the protocol in Config must be a string")
     require_key(entry.name, "config entry")
     if tx.t.has_current_rules and virtual_ips.holds_address(entry):
         virtual_ips.allocate(tx, entry.name)

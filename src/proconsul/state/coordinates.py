@@ -28,7 +28,8 @@ def batch_update(tx: Transaction, updates: list[NodeCoordinate]) -> None:
     for update in updates:
         if go_lower(update.node) in tx.t.nodes:
             insert(tx, update)
-    tx.bump(COORDINATES)
+    if COORDINATES in tx.touched or not tx.t.has_current_rules:
+        tx.bump(COORDINATES)
 
 
 def insert(tx: Transaction, update: NodeCoordinate) -> None:

@@ -16,7 +16,7 @@ from proconsul.domain.acl.names import Scope
 from proconsul.domain.base import has_same_bytes
 from proconsul.domain.kv import DirEntry
 from proconsul.state.errors import StateError
-from proconsul.state.keys import require_key, uuid_key
+from proconsul.state.keys import require_key, session_key, uuid_key
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import KVS, TOMBSTONES, Tables, successor
 from proconsul.state.transaction import Transaction
@@ -158,7 +158,7 @@ def lock(tx: Transaction, entry: DirEntry) -> DirEntry | None:
     """Write and take the key's lock for `entry.session`; None if another session holds it."""
     if not entry.session:
         raise StateError("missing session")
-    if uuid_key(entry.session) not in tx.t.sessions:
+    if session_key(tx.t, entry.session) not in tx.t.sessions:
         raise StateError(f'invalid session "{entry.session}"')
     existing = tx.t.kvs.get(entry.key)
     lock_index = 1

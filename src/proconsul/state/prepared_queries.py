@@ -19,7 +19,7 @@ from proconsul.domain.session import id_problem
 from proconsul.domain.unknown_fields import decode_whole
 from proconsul.domain.validate import is_uuid
 from proconsul.state.errors import StateError
-from proconsul.state.keys import uuid_key
+from proconsul.state.keys import session_key, uuid_key
 from proconsul.state.table import QUERIES
 from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction
@@ -64,7 +64,7 @@ def _check(tables: Tables, query: PreparedQuery) -> None:
         raise StateError("a query template with an empty name already exists")
     if is_uuid(name) and name in rows:
         raise StateError(f"name '{query.name}' aliases an existing query ID")
-    if query.session and uuid_key(query.session) not in tables.sessions:
+    if query.session and session_key(tables, query.session) not in tables.sessions:
         raise StateError(f'invalid session "{query.session}"')
     if query.is_template:
         try:

@@ -14,7 +14,7 @@ from proconsul.domain.catalog import CRITICAL
 from proconsul.domain.session import BEHAVIOR_DELETE, BEHAVIOR_RELEASE, Session
 from proconsul.state import kv
 from proconsul.state.errors import MISSING_NODE, MISSING_SESSION_ID, StateError
-from proconsul.state.keys import uuid_key
+from proconsul.state.keys import session_key, uuid_key
 from proconsul.state.table import QUERIES
 from proconsul.state.tables import SESSIONS, Tables
 from proconsul.state.transaction import Transaction
@@ -69,7 +69,7 @@ def _remove(tx: Transaction, session: Session) -> None:
 
 def destroy(tx: Transaction, session_ids: Iterable[str]) -> None:
     """Removes sessions with their prepared queries, and releases or deletes the keys that they locked."""
-    for session_id in list(map(uuid_key, session_ids)):
+    for session_id in [session_key(tx.t, given) for given in session_ids]:
         session = tx.t.sessions.get(session_id)
         if session is None:
             continue
@@ -93,7 +93,7 @@ def _queries_of(tx: Transaction, session_id: str) -> list[str]:
 
 def delete_alone(tx: Transaction, session_id: str) -> None:
     """Remove a session and leave the keys that it locked as they are: what transactions do."""
-    session = tx.t.sessions.get(uuid_key(session_id))
+    session = tx.t.sessions.get(session_key(tx.t, session_id))
     if session is None:
         raise StateError("failed to delete session: failed deleting session: not found")
     _remove(tx, session)

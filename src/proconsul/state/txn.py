@@ -81,6 +81,8 @@ def apply(tx: Transaction, ops: list[TxnOp]) -> TxnOutcome:
 
 
 def _dispatch(tx: Transaction, op: TxnOp) -> Results:
+    if tx.t.has_current_rules and not all(_names(op)):
+        raise StateError("failed lookup: index error: object is missing a value for this index")
     if op.kv is not None:
         return _kv(tx, op.kv)
     if bytes(op.intention) != bytes(NIL):
@@ -98,6 +100,16 @@ def _dispatch(tx: Transaction, op: TxnOp) -> Results:
         sessions.delete_alone(tx, op.session.session.id)
         return []
     raise StateError("no operation specified")
+
+
+def _names(op: TxnOp) -> tuple[str, ...]:
+    """Returns the names that Consul 1.16 cannot look up if they are empty."""
+    if op.kv is not None:
+        is_tree = op.kv.verb in (domain.KV_GET_TREE, domain.KV_DELETE_TREE)
+        return () if is_tree else (op.kv.dir_ent.key,)
+    if op.check is not None and op.node is None and op.service is None:
+        return op.check.check.node, op.check.check.check_id
+    return ()
 
 
 def _kv(tx: Transaction, op: TxnKVOp) -> Results:

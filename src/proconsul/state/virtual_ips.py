@@ -31,7 +31,7 @@ def find(t: Tables, service: str) -> v.ServiceVirtualIP | None:
 
 def allocate(tx: Transaction, service: str, peer: str = "") -> str:
     """Returns a service's address, which may be new. Raises `StateError` if none is left."""
-    name = v.PeeredServiceName(ServiceName(service), peer)
+    name = v.AddressOwner(ServiceName(service), peer)
     if (row := tx.t.virtual_ips.get(_key(name))) is None:
         require_key(service, "service virtual IP entry")
         row = v.ServiceVirtualIP(name, _take_free(tx).raw_ip, None, tx.index, tx.index)
@@ -125,7 +125,7 @@ def assign_manual(tx: Transaction, request: v.ServiceVirtualIP) -> v.ManualVIPsR
 
 def restore(tx: Transaction, row: v.ServiceVirtualIP) -> None:
     """Inserts a row of a snapshot. Raises `WireError` if it is damaged."""
-    service = v.PeeredServiceName(ServiceName(row.name or row.service.name or ""), row.service.peer)
+    service = v.AddressOwner(ServiceName(row.name or row.service.name or ""), row.service.peer)
     _put(tx, replace(row, service=service, raw_ip=v.raw_offset(v.offset_of(row.raw_ip))))
 
 
@@ -135,7 +135,7 @@ def restore_free(tx: Transaction, row: v.FreeVirtualIP) -> None:
     tx.put(tx.t.free_virtual_ips, row.is_counter, row)
 
 
-def _key(name: v.PeeredServiceName) -> tuple[str, str]:
+def _key(name: v.AddressOwner) -> tuple[str, str]:
     return go_lower(name.peer), go_lower(name.service_name.name)
 
 

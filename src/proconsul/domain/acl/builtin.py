@@ -25,7 +25,7 @@ NAMES = {
 """What errors call the policies."""
 
 
-def adapt_command(command: Any, rules: dict[str, str]) -> Any:
+def with_rules(command: Any, rules: dict[str, str]) -> Any:
     """Returns a command that servers with these built-in rules accept, whichever version the primary has.
 
     Hashes stay as they are, so that replication finds no difference.

@@ -218,7 +218,7 @@ class ACLPolicy(GoStruct, frozen=True, gc=False):
     name: str = ""
     description: str = ""
     rules: str = ""
-    syntax: Annotated[Int64, Tag.NO_JSON] = 0
+    syntax: Annotated[Int64, Tag.NO_JSON | Tag.REMOVED_BY_CONSUL_1_16] = 0
     datacenters: Annotated[list[str] | None, Tag.OMIT_EMPTY] = None
     raw_hash: Raw = NIL
     create_index: Uint64 = 0

@@ -11,7 +11,7 @@ from typing import Any, Self
 
 import msgspec
 from msgspec import UNSET, Raw, UnsetType, field
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 from typing_extensions import override
 
 from proconsul.domain.access_logs import AccessLogs
@@ -36,6 +36,7 @@ from proconsul.domain.config_entries.destination import DestinationConfig
 from proconsul.domain.config_entries.entry import ConfigEntryError
 from proconsul.domain.config_entries.forms import make
 from proconsul.domain.config_entries.opaque import OpaqueEntry, lacking_fields, opaque
+from proconsul.domain.config_entries.service_defaults import default_protocol, protocol_of
 from proconsul.domain.decoding import (
     decode_large,
 )
@@ -49,8 +50,25 @@ from proconsul.wire.msgpack_depth import count_values, cut_deep_values
 _MAPS = frozenset(bytes((first,)) for first in (*range(0x80, 0x90), 0xDE, 0xDF))
 
 
+class _ProxyWithProtocol(c.ProxyConfigEntry, frozen=True, gc=False):
+    """Consul 1.16.4 checks new `proxy-defaults` against the chains by this field, and not by `Config`."""
+
+    protocol: str | UnsetType = UNSET
+
+
+def as_consul_checks(entry: c.ConfigEntry, struct: bytes) -> c.ConfigEntry:
+    """Returns the entry of a command with the protocol that Consul's state machine takes it to have."""
+    if isinstance(entry, c.ProxyConfigEntry):
+        protocol = decode(struct, _ProxyWithProtocol).protocol
+        if protocol is not UNSET:
+            return replace(entry, config={"protocol": protocol})
+    return entry
+
+
 def pack(entry: c.ConfigEntry) -> Raw:
     """Encodes an entry as Go's codec writes the interface."""
+    if isinstance(entry, c.ProxyConfigEntry) and default_protocol(entry) is not None:
+        entry = _ProxyWithProtocol(**asdict(entry), protocol=protocol_of(None, entry))
     return _interface(entry.KIND, entry.struct if isinstance(entry, OpaqueEntry) else encode(entry))
 
 

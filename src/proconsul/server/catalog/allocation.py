@@ -118,7 +118,7 @@ async def assign_manual(
     """Replaces a service's manual addresses. Raises `RequestError` if a server in Raft is too old."""
     if (level := context.level()) < Level.CONSUL_1_16:
         raise RequestError(f"{level.label} cannot store manual virtual IPs: replace that server")
-    command = v.ServiceVirtualIP(v.PeeredServiceName(ServiceName(service)), manual_ips=addresses)
+    command = v.ServiceVirtualIP(v.AddressOwner(ServiceName(service)), manual_ips=addresses)
     response: v.ManualVIPsResponse = await context.apply(
         MessageType.UPDATE_VIRTUAL_IP, command, may_ignore=True
     )

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from msgspec.structs import replace
 
 from proconsul.domain.catalog import (
@@ -118,8 +120,15 @@ def ensure_node(tx: Transaction, node: Node) -> None:
 
 
 def node_by_id(t: Tables, node_id: str) -> Node | None:
-    """Returns the node with this ID. Raises `StateError` if it is not a UUID."""
+    """Returns the node with this ID. Raises `StateError` if it is not a UUID.
+
+    By the rules of Consul 1.16, the first bytes of an ID are enough.
+    """
     if problem := wrong_uuid(node_id):
+        digits = node_id.lower().replace("-", "", 4)
+        if t.has_current_rules and re.fullmatch("([0-9a-f]{2})*", digits):
+            found = (key for key in t.node_ids if key.replace("-", "").startswith(digits))
+            return t.nodes.get(t.node_ids.get(min(found, default=""), ""))
         raise StateError(f"node lookup by ID failed, wrong UUID: {problem} for '{node_id}'")
     return t.nodes.get(t.node_ids.get(go_lower(node_id), ""))
 

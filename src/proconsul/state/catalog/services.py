@@ -58,7 +58,8 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> None:
         )
     if go_lower(node) not in tx.t.nodes:
         raise StateError(MISSING_NODE)
-    require_key(service.id, "service")
+    if not (tx.preserve or tx.t.has_current_rules):
+        require_key(service.id, "service")
     gateways.service_written(tx, service)
     weights = service.weights
     row = replace(
@@ -98,7 +99,8 @@ def _node_spelling(t: Tables, key: InstanceKey) -> str:
 def retag_gateway(tx: Transaction, old: ConfigEntry | None, new: ConfigEntry) -> None:
     """Gives a terminating gateway's instances the virtual IPs of its new entry, and releases the others."""
     t, tags = tx.t, virtual_ips.gateway_tags(tx, new)
-    for key in list(t.service_names.get(go_lower(new.name), ())):
+    instances = list(t.service_names.get(go_lower(new.name), ()))
+    for key in instances:
         row = t.services[key[0]][key[1]]
         tagged = (row.tagged_addresses or {}).items()
         wanted = {tag: to for tag, to in tagged if not tag.startswith(GATEWAY_TAG)} | tags
@@ -108,7 +110,9 @@ def retag_gateway(tx: Transaction, old: ConfigEntry | None, new: ConfigEntry) ->
             _put(tx, _node_spelling(t, key), replace(row, modify_index=tx.index))
     for link in services_behind(old) if old else ():
         name = link.service.name
-        if GATEWAY_TAG + name not in tags and go_lower(name) not in t.connect_names:
+        is_linked = (go_lower(new.name), go_lower(name), 0) in t.gateway_services
+        is_served = go_lower(name) in t.connect_names or (is_linked and instances)
+        if GATEWAY_TAG + name not in tags and not is_served:
             virtual_ips.release(tx, name, former_gateway=new.name)
 
 

@@ -89,7 +89,7 @@ def test_addresses_are_stored_only_once_they_are_needed(monkeypatch: pytest.Monk
             assert not (await assign("missing", "10.0.0.1")).found
             await assign("other", "10.0.0.1")
             assert (await assign("db", "10.0.0.1")).unassigned_from == [
-                v.PeeredServiceName(ServiceName("other"))
+                v.AddressOwner(ServiceName("other"))
             ]
             request = v.ImplicitUpstreamsRequest(datacenter="dc1", service_name="web")
             (db,) = (await server.call(methods.INTERNAL_IMPLICIT_UPSTREAMS, request)).upstreams
