@@ -152,3 +152,9 @@ def test_a_follower_of_consul_refuses_entries_with_the_reason(agents: Agents) ->
     until(
         lambda: b"Consul 1.8, which cannot read them" in ours.request("PUT", "/v1/config", ENTRY)[2]
     )
+    for action in (
+        "allow",
+        "deny",
+    ):  # Consul 1.8 cannot write by name, so the agent looks up the ID
+        ours.put(f"{IXN}/exact?source=web&destination=db", {"Action": action})
+        assert [row["Action"] for row in theirs.get(IXN)] == [action]
