@@ -223,3 +223,17 @@ def test_mixed_quorums_replicate_under_every_pair_of_leaders(agents: Agents) -> 
             assert "p" in {row.get("Peer") for row in server.get(f"{ENTRIES}/db?stale")["Sources"]}
         assert theirs2.get("/v1/config/tcp-route/kept?stale")
         assert theirs2.get("/v1/config/service-defaults/lua?stale")["EnvoyExtensions"]
+
+
+def test_a_federation_that_came_from_consul_promotes_without_conflicts(agents: Agents) -> None:
+    theirs, old = agents.server(current(), "theirs", **MESH), agents.server(OURS, "old", **MESH)
+    row_id = create(ready(theirs), "old", "db", "deny")
+    ready(old).put("/v1/snapshot", theirs.request("GET", "/v1/snapshot")[2])
+    new = ready(agents.server(OURS, "new", datacenter="dc2", retry_join_wan=[old.address], **MESH))
+    until(lambda: new.cli(OURS, "federation", "promote", "-dry-run", "dc2")[0] == 0, 30, 1)
+    status, *output = new.cli(OURS, "federation", "promote", "dc2")
+    assert status == 0, output
+    create(old, "new", "db", "deny")
+    all_deny([old, new], "old", "new")
+    assert new.get(f"{IXN}/{row_id}")["SourceName"] == "old"
+    assert "intentions" not in old.cli(OURS, "federation", "conflicts")[1]

@@ -19,6 +19,7 @@ from proconsul.domain.config_entries.messages import ConfigEntryDeleteResponse
 from proconsul.domain.operator import ServiceUsage, TransferLeaderResponse, Usage
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
+from proconsul.util.errors import RemoteError
 
 NEVER = "0001-01-01T00:00:00Z"
 EXACT = "/v1/connect/intentions/exact?source=a&destination=b"
@@ -139,6 +140,9 @@ def test_an_intention_is_written_by_its_two_services(known: Any, op: str) -> Non
             "SourceType": "consul", "Action": "deny", "Precedence": 0, "CreateIndex": 0,
             "ModifyIndex": 0, "CreatedAt": NEVER, "UpdatedAt": NEVER}  # fmt: skip
     assert put(api, EXACT, body).body == b"true"
+    assert [request.op for _, request in agent.calls] == ["upsert"]
+    agent.answers[methods.INTENTION_APPLY] = RemoteError("Invalid Intention operation: upsert")
+    put(api, EXACT, body)  # a server of Consul 1.8 needs a second request
     request = agent.calls[-1][1]
     assert request.op == op
     assert request.intention.id == ("a-b" if op == "update" else "")
