@@ -382,7 +382,7 @@ class Forwarder:
             return
 
     async def _handle(self, endpoint: Endpoint, request: Any, call: Call) -> Any:
-        if endpoint.method.is_read and getattr(request, "peer_name", ""):
+        if endpoint.method.is_read and getattr(request, "peer_name", None):
             raise errors.DomainError(PEERING)  # local rows must not pass for those of a peer
         timer = _TIMERS.get(endpoint.method)
         started = time.perf_counter()  # `timing.timed` would cost every write a generator

@@ -70,7 +70,7 @@ class Recorder:
     async def _refuse(self, stream: PushStream) -> None:
         stream.abort()
 
-    async def _pass_on(self, method: str, body: bytes, _peer: PeerInfo) -> bytes:
+    async def _pass_on(self, method: str, body: bytes, _peer: PeerInfo) -> list[bytes]:
         deadline = asyncio.get_running_loop().time() + 700
         vector = {"method": method, "request": body.hex()}
         try:
@@ -79,7 +79,7 @@ class Recorder:
             self._keep({**vector, "error": str(error)})
             raise ProconsulError(str(error)) from error
         self._keep({**vector, "response": answer.hex()})
-        return answer
+        return [answer]
 
     async def ask_itself(self) -> None:
         """What no real agent asks although a server answers it."""

@@ -105,6 +105,19 @@ async def test_an_upstream_that_the_token_may_not_read_holds_up_nothing(agent: A
 
 
 @with_agent
+async def test_a_target_in_a_peer_never_leads_to_the_local_service(agent: Agent) -> None:
+    redirect = kinds.ServiceResolverRedirect(peer="other")
+    resolver = kinds.ServiceResolverConfigEntry(kinds.SERVICE_RESOLVER, "db", redirect=redirect)
+    agent.servers.set(
+        methods.DISCOVERY_CHAIN_GET, DiscoveryChainResponse(chain=chain_of("db", resolver))
+    )
+    seen = agent.serve(SIDECAR)
+    await settle()
+    assert "db.default.other.external.t.consul" in seen[-1].of_type(CLUSTER)
+    assert "Health.ServiceNodes" not in str(agent.servers.calls)
+
+
+@with_agent
 async def test_an_upstream_whose_chain_cannot_be_compiled_holds_up_nothing(agent: Agent) -> None:
     resolver = kinds.ServiceResolverConfigEntry(kinds.SERVICE_RESOLVER, "db", default_subset="v1")
     with pytest.raises(ChainError) as refusal:

@@ -107,11 +107,11 @@ async def access(query: ProxyQuery, service: str, default_allows: bool) -> Servi
     ):  # Consul's servers do not send them along, or wake this query for them
         query.wait_ns = PROVIDERS_WAIT_NS
         listing = mesh_requests.ConfigEntryQuery(kind=kinds.JWT_PROVIDER, allow_stale=True)
-        providers = tuple(
+        providers = [
             row
             for row in (await query.call(methods.CONFIG_ENTRY_LIST, listing)).entries
             if isinstance(row, kinds.JWTProviderConfigEntry) and row.name in named
-        )
+        ]
     allowed = access_of(intentions, default_allows=default_allows, providers=providers)
     return replace(allowed, removed_datacenters=response.removed_datacenters or ())
 

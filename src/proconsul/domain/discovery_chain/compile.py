@@ -92,6 +92,12 @@ def compile_chain(request: t.CompileRequest, entries: t.ChainEntries) -> t.Compi
         partition=request.partition,
         default=bool(first and first.default and targets[first.target].service == request.service),
         service_meta=defaults.meta if defaults else None,
+        envoy_extensions=[
+            row
+            for entry in (entries.proxy, defaults)
+            if entry
+            for row in entry.envoy_extensions or ()
+        ],
     )
 
 
@@ -220,9 +226,9 @@ def _shown_target(
         return replace(shown, peer=target.peer, datacenter="", external=False, sni="", name="")
     if not request.partition:
         return shown
-    layers = () if external_sni else filter(None, (entries.service(target.service), entries.proxy))
+    layers = () if external_sni else (entries.service(target.service), entries.proxy)
     is_direct = any(
-        row.transparent_proxy and row.transparent_proxy.dialed_directly for row in layers
+        row and row.transparent_proxy and row.transparent_proxy.dialed_directly for row in layers
     )
     return replace(
         shown,

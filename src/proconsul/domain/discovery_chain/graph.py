@@ -60,7 +60,6 @@ class Target:
         "neighbor",
         "partition",
         "peer",
-        "peer",
         "service",
         "subset",
     )

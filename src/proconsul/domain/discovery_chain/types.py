@@ -9,7 +9,7 @@ from typing import Annotated, Any, Self
 from msgspec import UNSET, Struct, UnsetType, field
 
 from proconsul.domain.base import GoStruct
-from proconsul.domain.catalog import MeshGatewayConfig, TransparentProxyConfig
+from proconsul.domain.catalog import EnvoyExtension, MeshGatewayConfig, TransparentProxyConfig
 from proconsul.domain.config_entries.kinds import (
     PROXY_CONFIG_GLOBAL,
     PROXY_DEFAULTS,
@@ -130,6 +130,7 @@ class CompiledDiscoveryChain(GoStruct, frozen=True, gc=False):
     default: Later[bool] = UNSET
     """True if no router, splitter or resolver has shaped the chain."""
     service_meta: Later[dict[str, str]] = UNSET
+    envoy_extensions: Later[list[EnvoyExtension]] = UNSET
     auto_virtual_ips: Later[list[str]] = field(default=UNSET, name="AutoVirtualIPs")
     manual_virtual_ips: Later[list[str]] = field(default=UNSET, name="ManualVirtualIPs")
 

@@ -1,0 +1,147 @@
+"""The recorded RPCs of Consul 1.16.4: we read all of them, and give its proxies the same responses."""
+
+from __future__ import annotations
+
+import gzip
+import json
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+from endpoint_support import ServerInMemory
+from msgspec.structs import replace
+
+from proconsul.acl.settings import AclSettings
+from proconsul.domain import connect as ca
+from proconsul.domain.base import GoStruct, SelfMarshalled, decode, encode
+from proconsul.domain.catalog import ConnectProxyConfig, NodeService, Upstream
+from proconsul.domain.config_entries.resolve import merged
+from proconsul.domain.discovery_chain.compile import with_stable_hash
+from proconsul.domain.messages import MessageType, encode_command
+from proconsul.domain.system_metadata import SystemMetadataEntry, SystemMetadataRequest
+from proconsul.domain.unknown_fields import decode_whole, used_paths
+from proconsul.rpc import methods as m
+from proconsul.rpc.table import EndpointTable, Method
+from proconsul.server.catalog.virtual_ips import virtual_ips
+from proconsul.server.config_entries.endpoints import config_entries
+from proconsul.server.intentions.endpoints import intentions
+from proconsul.testing.trees import differences
+
+RECORDED = gzip.decompress((Path(__file__).parent / "current.jsonl.gz").read_bytes())
+VECTORS = [json.loads(line) for line in RECORDED.splitlines()]
+REPLAYED = {
+    m.CONFIG_ENTRY_APPLY,
+    m.CONFIG_ENTRY_DELETE,
+    m.CATALOG_REGISTER,
+    m.INTENTION_APPLY,
+    m.INTERNAL_ASSIGN_VIRTUAL_IPS,
+}
+COMPARED = {
+    m.DISCOVERY_CHAIN_GET, m.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, m.CATALOG_GATEWAY_SERVICES,
+    m.INTENTION_CHECK, m.INTERNAL_INTENTION_UPSTREAMS, m.INTERNAL_INTENTION_DESTINATIONS,
+    m.INTERNAL_SERVICE_GATEWAYS, m.INTERNAL_PEERED_UPSTREAMS, m.INTERNAL_EXPORTED_SERVICES,
+}  # fmt: skip
+
+
+def calls(*wanted: Method) -> list[tuple[Method, Any, Any]]:
+    """Returns the successful calls of these methods, decoded and in their order."""
+    return [
+        (
+            method,
+            decode(bytes.fromhex(row["request"]), method.request),
+            decode(bytes.fromhex(row["response"]), method.response),
+        )
+        for row in VECTORS
+        if "response" in row and (method := m.METHODS[row["method"]]) in wanted
+    ]
+
+
+def comparable(value: Any, name: str = "") -> Any:
+    """Removes indexes and zero values. Proxies ignore the spelling of keys, and the order of upstreams."""
+    if isinstance(value, msgspec.Struct):
+        value = msgspec.structs.asdict(value)
+    if isinstance(value, dict):
+        keys = (key for key in value if not key.endswith(("index", "last_contact_ns")))
+        return {
+            key.replace("_", "").lower(): item
+            for key in keys
+            if (item := comparable(value[key], key))
+        }
+    if name in ("upstream_configs", "services") and value:
+        value = sorted(value, key=repr)
+    return list(map(comparable, value)) if isinstance(value, list | tuple) else value
+
+
+@pytest.fixture
+def server() -> Any:
+    """A server with the recording's trust domain, which follows the rules of Consul 1.16."""
+    server: Any = ServerInMemory()
+    acl = AclSettings(enabled=True, default_policy="deny")
+    server.config = replace(server.config, connect_enabled=True, acl=acl)
+    added = (
+        row
+        for build in (config_entries, intentions, virtual_ips)
+        for row in build(server).endpoints
+    )
+    server.table = EndpointTable([*server.table, *added])
+    cluster = calls(m.CONNECT_CA_ROOTS)[-1][2].trust_domain.removesuffix(".consul")
+    config = ca.CARequest(op="set-config", config=ca.CAConfiguration(cluster_id=cluster))
+    server.fsm.apply(1, encode_command(MessageType.CONNECT_CA, config))
+    flags = {
+        "virtual-ips": "true",
+        "virtual-ips-term-gateway": "true",
+        "intention-format": "config-entry",
+    }
+    for index, (key, value) in enumerate(flags.items(), 2):
+        flag = SystemMetadataRequest(op="upsert", entry=SystemMetadataEntry(key, value))
+        server.fsm.apply(index, encode_command(MessageType.SYSTEM_METADATA, flag))
+    return server
+
+
+def test_every_message_is_read_and_no_field_of_a_request_is_ignored() -> None:
+    ignored = set()
+    for row in VECTORS:
+        method, body = m.METHODS[row["method"]], bytes.fromhex(row["request"])
+        request = decode(body, method.request)
+        if isinstance(request, GoStruct) and not isinstance(request, SelfMarshalled):
+            ignored |= set(used_paths(decode_whole(body, type(request))[1]))
+        if "response" in row:
+            decode(bytes.fromhex(row["response"]), method.response)
+    assert {path for path in ignored if not path.endswith("Partition")} == {
+        "AllowNotModifiedResponse"
+    }
+
+
+def test_proxies_get_the_responses_that_consul_gave(server: Any) -> None:
+    seen, found = set(), []
+    for method, request, theirs in calls(*REPLAYED, *COMPARED):
+        if method in REPLAYED:
+            server.call(method, request)
+        elif not request.min_query_index:
+            seen.add(method)
+            ours = decode(encode(server.call(method, request)), method.response)
+            found += differences(comparable(ours), comparable(theirs), method.name)
+    assert not found
+    assert seen == COMPARED
+
+
+def test_our_clusters_have_the_same_names_with_either_server(server: Any) -> None:
+    for method, request, _ in calls(m.CONFIG_ENTRY_APPLY):
+        server.call(method, request)
+    for method, request, theirs in calls(m.DISCOVERY_CHAIN_GET):
+        ours = server.call(
+            method, replace(request, evaluate_in_partition=msgspec.UNSET, min_query_index=0)
+        )
+        stable = with_stable_hash(theirs.chain, request, "dc1")
+        assert stable.customization_hash == ours.chain.customization_hash
+
+
+def test_our_client_merges_the_central_settings_of_consul() -> None:
+    upstreams = [Upstream(destination_name=name) for name in ("db", "shop")]
+    sidecar = NodeService(proxy=ConnectProxyConfig("web", upstreams=upstreams))
+    found = merged(sidecar, calls(m.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG)[0][2]).proxy.upstreams
+    assert [(row.config["protocol"], row.mesh_gateway.mode) for row in found] == [
+        ("tcp", "remote"),
+        ("http", "local"),
+    ]
