@@ -40,6 +40,7 @@ class Proxies:
 
     def __init__(self, site: Datacenter, stack: ExitStack) -> None:
         self.site, self._stack = site, stack
+        self.write("proxy-defaults", "global", MeshGateway={"Mode": "local"})
         for near in PROGRAMS:
             self._write_entries(near)
         for near, far in (PROGRAMS, PROGRAMS[::-1]):

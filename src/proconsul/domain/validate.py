@@ -225,12 +225,16 @@ def _wrong_upstreams(upstreams: Iterable[Upstream]) -> Iterator[str]:
     """Yields errors for upstreams without a destination, and for duplicates."""
     keys, listeners = set[tuple[str, ...]](), set[str]()
     for upstream in upstreams:
+        if (
+            upstream.centrally_configured
+        ):  # Consul's transparent proxies add these, without a listener
+            continue
         if (problem := _upstream_problem(upstream)) is not None:
             yield problem
             continue
         key = (
             upstream.destination_type, upstream.destination_name,
-            upstream.destination_namespace, upstream.datacenter,
+            upstream.destination_namespace, upstream.datacenter, upstream.destination_peer or "",
         )  # fmt: skip
         address = upstream.local_bind_socket_path or host_port(
             (upstream.local_bind_address or "127.0.0.1", upstream.local_bind_port)
@@ -274,12 +278,10 @@ def _socket_problem(path: str) -> str | None:
 
 def _wrong_paths(paths: Iterable[ExposePath]) -> Iterator[str]:
     """Yields errors for HTTP paths that a proxy cannot expose."""
-    names, ports = set[str](), set[int]()
+    ports = set[int]()
     for exposed in paths:
         if not exposed.path:
             yield "expose.paths: empty path exposed"
-        if exposed.path in names:
-            yield "expose.paths: duplicate paths exposed"
         if exposed.listener_port in ports:
             yield "expose.paths: duplicate listener ports exposed"
         if not 0 < exposed.listener_port <= _PORT_MAX:
@@ -289,5 +291,4 @@ def _wrong_paths(paths: Iterable[ExposePath]) -> Iterator[str]:
                 f"protocol '{exposed.protocol.lower()}' not supported for path: {exposed.path}, "
                 "must be in: [http http2]"
             )
-        names.add(exposed.path)
         ports.add(exposed.listener_port)

@@ -108,9 +108,7 @@ def test_every_message_is_read_and_no_field_of_a_request_is_ignored() -> None:
             ignored |= set(used_paths(decode_whole(body, type(request))[1]))
         if "response" in row:
             decode(bytes.fromhex(row["response"]), method.response)
-    assert {path for path in ignored if not path.endswith("Partition")} == {
-        "AllowNotModifiedResponse"
-    }
+    assert not {path for path in ignored if not path.endswith("Partition")}
 
 
 def test_proxies_get_the_responses_that_consul_gave(server: Any) -> None:
