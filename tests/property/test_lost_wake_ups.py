@@ -7,7 +7,7 @@ from contextlib import aclosing
 import pytest
 from wake_commands import RULES, Command
 from wake_examples import CHANGES, FILLED
-from wake_queries import BLOCKING
+from wake_queries import ALWAYS_EMPTY, BLOCKING
 from wake_watchers import WRITE_S, WatchedServer
 
 from proconsul.testing import virtual_time
@@ -32,8 +32,12 @@ def test_watchers_notice_that(change: str) -> None:
 
 
 def test_the_examples_change_the_result_of_every_blocking_query() -> None:
-    writes = [*FILLED, *CHANGES["the policy of the token changes"]]
-    assert virtual_time.run(_changed_methods(None, [], writes)) == set(BLOCKING)
+    writes = [
+        *FILLED,
+        *CHANGES["the policy of the token changes"],
+        *CHANGES["a service moves behind a gateway"],
+    ]
+    assert virtual_time.run(_changed_methods(None, [], writes)) == set(BLOCKING) - ALWAYS_EMPTY
 
 
 def test_indexes_still_rise_when_the_local_ones_are_merged(monkeypatch: pytest.MonkeyPatch) -> None:

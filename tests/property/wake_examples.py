@@ -13,6 +13,7 @@ from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.config_entries import kinds as k
+from proconsul.domain.config_entries.destination import DestinationConfig
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.messages import MessageType as Type
 from proconsul.domain.system_metadata import SystemMetadataEntry
@@ -85,6 +86,8 @@ FILLED: list[Command] = [
     (Type.ACL_BINDING_RULE_SET, r.ACLBindingRuleBatchSetRequest([t.ACLBindingRule(IDS[0], auth_method="a")])),
 ]
 CHANGES: dict[str, list[Command]] = {
+    "a service moves behind a gateway": [_GATEWAY, _entry(k.ServiceConfigEntry(
+        kind=k.SERVICE_DEFAULTS, name="web", destination=DestinationConfig(["192.0.2.1"], 443)))],
     "a tree around a readable prefix is deleted": [_key(kv.KV_DELETE_TREE, "cfg/app")],
     "a tree around a tombstone is deleted": [_key(kv.KV_DELETE, "cfg/app/a"), _key(kv.KV_DELETE_TREE, "c")],
     "all keys are deleted": [_key(kv.KV_DELETE, "cfg/app/a"), _key(kv.KV_DELETE_TREE, "")],

@@ -17,6 +17,7 @@ NEVER_BLOCK = frozenset({
     methods.PREPARED_QUERY_EXPLAIN, methods.PREPARED_QUERY_EXECUTE, methods.PREPARED_QUERY_EXECUTE_REMOTE,
 })  # fmt: skip
 """Their responses have the field for an index, but they ignore that of the request, as in Consul."""
+ALWAYS_EMPTY = frozenset({methods.INTERNAL_PEERED_UPSTREAMS, methods.INTERNAL_EXPORTED_SERVICES})
 BLOCKING = [
     method
     for method in METHODS.values()
@@ -69,10 +70,10 @@ FIELDS: dict[Method, list[dict[str, Any]]] = {
     ],
     methods.INTERNAL_GATEWAY_SERVICE_DUMP: _each("service_name", "gw", "gw2"),
     methods.INTERNAL_IMPLICIT_UPSTREAMS: _each("service_name", "db", "web"),
-    methods.INTERNAL_INTENTION_UPSTREAMS: _each("service_name", "web"),
-    methods.INTERNAL_INTENTION_DESTINATIONS: _each("service_name", "web"),
+    methods.INTERNAL_INTENTION_UPSTREAMS: _each("service_name", "db"),
+    methods.INTERNAL_INTENTION_DESTINATIONS: _each("service_name", "db"),
     methods.INTERNAL_SERVICE_GATEWAYS: _each(
-        "service_name", "db", service_kind="terminating-gateway"
+        "service_name", "web", service_kind="terminating-gateway"
     ),
     methods.INTERNAL_PEERED_UPSTREAMS: _ALL,
     methods.INTERNAL_EXPORTED_SERVICES: _ALL,

@@ -278,10 +278,12 @@ def _socket_problem(path: str) -> str | None:
 
 def _wrong_paths(paths: Iterable[ExposePath]) -> Iterator[str]:
     """Yields errors for HTTP paths that a proxy cannot expose."""
-    ports = set[int]()
+    ports = dict[int, str]()
     for exposed in paths:
         if not exposed.path:
             yield "expose.paths: empty path exposed"
+        if ports.get(exposed.listener_port) == exposed.path:  # today, it may be on several ports
+            yield "expose.paths: duplicate paths exposed"
         if exposed.listener_port in ports:
             yield "expose.paths: duplicate listener ports exposed"
         if not 0 < exposed.listener_port <= _PORT_MAX:
@@ -291,4 +293,4 @@ def _wrong_paths(paths: Iterable[ExposePath]) -> Iterator[str]:
                 f"protocol '{exposed.protocol.lower()}' not supported for path: {exposed.path}, "
                 "must be in: [http http2]"
             )
-        ports.add(exposed.listener_port)
+        ports[exposed.listener_port] = exposed.path
