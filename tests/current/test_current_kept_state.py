@@ -147,10 +147,12 @@ def test_a_peering_keeps_new_servers_out_and_survives_in_a_voter(agents: Agents)
     peer.stop()
     ready(peer.start()).put("/v1/snapshot", saved(alone))
     # Leaders remove the servers that gossip does not know, and Consul's controller binds routes again.
-    servers = "^FEDERATION_STATE|'Node': b'(consul|voter|late)'"
+    # Each program stores the key of the CA under its own ID.
+    servers = "^FEDERATION_STATE|^CONNECT_CA_PROVIDER_STATE|'Node': b'(consul|voter|late)'"
     for agent, rewritten in ((alone, servers), (peer, f"{servers}|api-gateway")):
         lost = records_in(states[0][1]) - records_in(state_in(until(partial(saved, agent)))[1])
         assert [row for row in lost if not re.search(rewritten, row)] == []
+    assert until(lambda: peer.get("/v1/agent/connect/ca/leaf/web"))
     assert peer.get("/v1/config/tcp-route/r")["Parents"][0]["Name"] == "edge"
     for index, state in states:
         assert_same_records(b"".join(replayed(log, index).snapshot()), state)
