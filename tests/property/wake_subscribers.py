@@ -9,7 +9,6 @@ from typing import Any
 from http_in_memory import HttpInMemory
 from wake_queries import FIELDS
 
-from proconsul.domain.config_entries.kinds import ENTRY_TYPES
 from proconsul.domain.errors import DomainError
 from proconsul.rpc import methods
 from proconsul.runtime.scope import TaskScope
@@ -19,7 +18,10 @@ from proconsul.server.streaming.topics import Subject, Topic
 _NAMES = sorted({fields["service_name"] for fields in FIELDS[methods.HEALTH_SERVICE_NODES]})
 SUBJECTS = [
     *(Subject(topic, name) for topic in (Topic.HEALTH, Topic.CONNECT) for name in _NAMES),
-    *(Subject(Topic.CONFIG_ENTRIES, "", kind) for kind in ENTRY_TYPES),
+    *(
+        Subject(Topic.CONFIG_ENTRIES, "", kind)
+        for kind in ("service-resolver", "service-intentions")
+    ),
     Subject(Topic.CONFIG_ENTRIES, "web", "service-defaults"),
     Subject(Topic.SERVICE_LIST),
 ]

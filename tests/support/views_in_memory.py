@@ -57,7 +57,8 @@ class ClientInMemory:
 
     def change_server(self) -> None:
         """Sends further calls to a server with the same state, which knows no channel."""
-        subsystem = streaming(self.server.context, self.publisher, bool, bool)
+        routes: Any = self.server
+        subsystem = streaming(self.server.context, self.publisher, bool, routes)
         self._table = EndpointTable(subsystem.endpoints)
         for name, loop in subsystem.loops.items():
             _ = self._scope.supervise(name, loop)

@@ -22,20 +22,19 @@ from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.certificates import Use, agent_certificate
 from proconsul.agent.config import ClientConfig
 from proconsul.agent.views.health import HealthViews
+from proconsul.agent.views.route import ViewRoute
 from proconsul.cluster.pools import make_pool
 from proconsul.cluster.role_hints import FETCH_S, RoleHints
 from proconsul.cluster.router import AREA_LAN, Router
 from proconsul.cluster.server_members import server_of
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.tags import client_tags, lan_merge
-from proconsul.cluster.versions import serves_views
 from proconsul.domain import errors
 from proconsul.domain.base import encode
 from proconsul.domain.definitions import DefinitionError
 from proconsul.domain.operator import SnapshotRequest, SnapshotResponse
 from proconsul.domain.promotion import RolesRequest
 from proconsul.domain.roles import Promotion
-from proconsul.domain.subscriptions import UNSUPPORTED, ChannelRequest
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.transport import SocketTransport
@@ -110,8 +109,9 @@ class ClientCore:
         self.views: HealthViews | None = None
         if config.use_views:
             fetch = partial(self._ask_servers, methods.HEALTH_SERVICE_NODES)
+            route = ViewRoute(identity.datacenter, self.router, self.pool, self.lan.member_count)
             self.views = HealthViews(
-                identity.datacenter, self._send_for_views, fetch, self._scope, config.blocking
+                identity.datacenter, route.send, fetch, self._scope, config.blocking
             )
 
     def _lan_pool(self) -> GossipPool:
@@ -226,22 +226,6 @@ class ClientCore:
         if self.views is not None and method is _HEALTH:
             return cast("Coroutine[Any, Any, ResponseT]", self.views.read(cast("Any", request)))
         return self._ask_servers(method, request)
-
-    async def _send_for_views(
-        self, method: Method[ChannelRequest, ResponseT], request: ChannelRequest, deadline: float
-    ) -> ResponseT:
-        datacenter = self.config.identity.datacenter
-        if (server := self.router.find_route(datacenter)) is None:
-            raise errors.NoServersError
-        if not serves_views(server):
-            raise RemoteError(UNSUPPORTED)
-        try:
-            body = await self.pool.rpc(server.destination, method.name, encode(request), deadline)
-        except ProconsulError as error:
-            if request.datacenter == datacenter and may_repeat(method, error):
-                self._failed(server, method, error)
-            raise
-        return await decode_response(method, body)
 
     async def _ask_servers(
         self, method: Method[RequestT, ResponseT], request: RequestT

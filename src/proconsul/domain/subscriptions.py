@@ -39,6 +39,7 @@ class ChannelRequest(QueryOptions, frozen=True, gc=False):
     """A random secret that the client chooses. The first poll opens the channel."""
     subscribe: list[ViewRequest] | None = None
     unsubscribe: list[Int64] | None = None
+    prefers_leader: bool = False
 
 
 class ViewOp(IntEnum):
@@ -75,6 +76,8 @@ class ChannelEvents(GoStruct, frozen=True, gc=False):
     """The next poll waits for at most this time."""
     known_leader: bool = False
     last_contact_ns: Int64 = 0
+    leader: str = ""
+    """The leader's node, if the poll `prefers_leader`."""
 
 
 def digest_of(rows: Iterable[bytes | Raw]) -> str:

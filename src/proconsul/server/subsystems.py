@@ -60,7 +60,7 @@ def subsystems(server: Server) -> list[Subsystem]:
             context,
             server.publisher,
             lambda datacenter: all(map(serves_views, network.router.servers(datacenter))),
-            server.routes.is_local_token,
+            server.routes,
         ),
         prepared_queries(context, server.acl, datacenters),
         federation_states(context, server.federation_port),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Awaitable, Callable
+from types import SimpleNamespace
 from typing import Any
 
 import dnslib
@@ -244,7 +245,8 @@ def test_beyond_a_limit_reads_are_ordinary_rpcs(
 @scenario
 async def test_other_datacenters_get_no_local_tokens_and_consul_no_polls(client: Client) -> None:
     await client.read()
-    subsystem = streaming(client.server.context, client.publisher, "dc2".__eq__, "local".__eq__)
+    routes: Any = SimpleNamespace(is_local_token="local".__eq__)
+    subsystem = streaming(client.server.context, client.publisher, "dc2".__eq__, routes)
     views = [subscriptions.ViewRequest(token=token) for token in ("local", "global")]
     for endpoint in subsystem.endpoints:
         assert endpoint.prepare is not None

@@ -36,8 +36,8 @@ LATE_S = 1.0
 """Views are not read any more once a heartbeat is this late."""
 SILENT_S = 3.0
 """A channel is given up once a heartbeat is this late, or a whole interval if that is longer."""
-RETRY_S, REFUSED_S = 0.5, 5.0
-"""About how often a channel is opened if no server responds, and if one responds with an error."""
+MOVE_S, RETRY_S, REFUSED_S = 0.1, 0.5, 5.0
+"""About how often a channel is opened at most: at another server, without a response, and after an error."""
 
 
 class SendToServer(Protocol):
@@ -69,6 +69,8 @@ class ViewChannel:
         """The failed attempts since the last response."""
         self.is_refused = False
         """True if the last attempt got an error from a server, so that waiting for the next is useless."""
+        self.prefers_leader = False
+        """True once a watch with default consistency has used the channel."""
         self.known_leader = False
         self._current_at = 0.0
         """The live views have all changes that the leader had sent to the server by this time."""
@@ -116,9 +118,10 @@ class ViewChannel:
                 for view in self._by_id.values():
                     if view.is_live:
                         view.is_live, view.lost_at = False, self._current_at
+            pause_s = MOVE_S
             if error is not None:
                 self._failed(error)
-            pause_s = (REFUSED_S if self.is_refused else RETRY_S) * random.uniform(0.5, 1.5)
+                pause_s = (REFUSED_S if self.is_refused else RETRY_S) * random.uniform(0.5, 1.5)
             await asyncio.sleep(began + pause_s - self._clock())
 
     def _failed(self, error: ProconsulError) -> None:
@@ -149,7 +152,8 @@ class ViewChannel:
         empty = replace(empty, max_query_time_ns=int(s.HEARTBEAT_S_MAX * 1e9))
         request, timeout_s = await run_steps(self._with_changes(empty), internal=True), CALL_S
         for number in count(1):
-            sent, request = self._clock(), replace(request, min_query_index=number)
+            request = replace(request, min_query_index=number, prefers_leader=self.prefers_leader)
+            sent = self._clock()
             response = await self._send(methods.SUBSCRIPTION_POLL, request, sent + timeout_s)
             if not response.is_open or not self.views:
                 return

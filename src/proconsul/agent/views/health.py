@@ -134,6 +134,7 @@ class HealthViews:
         timeout_s = wait_s(request.max_query_time_ns, self._limits, _RNG)
         began, failures = clock(), channel.failures
         seen: list[c.CheckServiceNode] | None = None  # the rows at the caller's index
+        channel.prefers_leader |= not request.allow_stale
         if request.filter:  # its errors come before the wait
             await self.read(replace(request, min_query_index=0, allow_stale=True))
         while not view.is_refused and not channel.is_refused:

@@ -21,6 +21,7 @@ from proconsul.domain import subscriptions as s
 from proconsul.domain.base import encode
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.rpc import methods
+from proconsul.rpc.forward import Forwarding
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.clients import BUSY, BusyError
 from proconsul.runtime.scheduler import checkpoint, run_steps
@@ -130,7 +131,7 @@ class _Channel:
         digest = view.digest
         if (subscription := self._subscriptions.get(view.id)) is not None:
             with suppress(SubscriptionResetError):
-                return await self._to_wire(view.id, await subscription.poll())
+                return await self._poll(view.id, subscription)
             self._unsubscribe(view.id)
             digest = ""
         subject = Subject(Topic.CONNECT if view.connect else Topic.HEALTH, view.service)
@@ -139,7 +140,7 @@ class _Channel:
             subscription.close()
             return None
         self._subscriptions[view.id], subscription.wake = subscription, partial(self._mark, view.id)
-        event = await self._to_wire(view.id, await subscription.poll())
+        event = await self._poll(view.id, subscription)
         assert event is not None  # the first one is a snapshot
         if not event.upserts and subject.hides_index(subscription.authorizer):
             raise PermissionDeniedError  # proxies recognise a hidden service by the ordinary response
@@ -147,12 +148,12 @@ class _Channel:
             return s.ViewEvent(view.id, s.ViewOp.DELTA, event.index)
         return event
 
-    async def _to_wire(self, view_id: int, event: Event | None) -> s.ViewEvent | None:
-        if event is None:
+    async def _poll(self, view_id: int, subscription: Subscription) -> s.ViewEvent | None:
+        if (event := await subscription.poll()) is None:
             return None
         if (upserts := event.encodings.get("rpc")) is None:
             upserts = await run_steps(_encode_rows(event))
-            if event.is_shared:
+            if event.is_shared and len(subscription.feed.subscriptions) > 1:
                 event.encodings["rpc"] = upserts
                 self._loop.call_later(ENCODING_S, event.encodings.pop, "rpc", None)
         deletes = [[row.node.node, row.service.id] for row in event.deletes]
@@ -177,8 +178,10 @@ def _encode_rows(event: Event) -> Steps[list[Raw]]:
 class Channels:
     """The channels of one server. Their requests have no token, because each view has its own."""
 
-    def __init__(self, context: ServerContext, publisher: EventPublisher) -> None:
-        self._context, self._publisher = context, publisher
+    def __init__(
+        self, context: ServerContext, publisher: EventPublisher, routes: Forwarding
+    ) -> None:
+        self._context, self._publisher, self._routes = context, publisher, routes
         self._channels: dict[str, _Channel] = {}
         self._views = 0
         self._clock = asyncio.get_running_loop().time
@@ -222,7 +225,10 @@ class Channels:
         channel.heartbeat_s = min(max(spread_s, s.HEARTBEAT_S_MIN), s.HEARTBEAT_S_MAX)
         current_s = next(iter(channel.pending.values()), now) - arrived
         times_ns = int(current_s * 1e9), int(channel.heartbeat_s * 1e9)
-        return s.ChannelEvents(True, events, *times_ns, *self._context.contact())
+        leader = self._routes.leader() if request.prefers_leader else None
+        return s.ChannelEvents(
+            True, events, *times_ns, *self._context.contact(), leader.node if leader else ""
+        )
 
     def _open(self, name: str) -> _Channel:
         if len(name) != CHANNEL_CHARS:
@@ -253,7 +259,7 @@ def streaming(
     context: ServerContext,
     publisher: EventPublisher,
     has_channels: Callable[[str], bool],
-    is_local_token: Callable[[str], bool],
+    routes: Forwarding,
 ) -> Subsystem:
     """All of `Subscription`. `has_channels(datacenter)` is True if all servers there know these methods."""
 
@@ -265,10 +271,11 @@ def streaming(
         if not request.subscribe:
             return request
         # As for other calls, local tokens do not leave their datacenter.
-        views = [replace(v, token="") if is_local_token(v.token) else v for v in request.subscribe]
+        is_local = routes.is_local_token
+        views = [replace(v, token="") if is_local(v.token) else v for v in request.subscribe]
         return replace(request, subscribe=views)
 
-    channels = Channels(context, publisher)
+    channels = Channels(context, publisher, routes)
     return Subsystem(
         [
             Endpoint(
