@@ -1,0 +1,47 @@
+"""The table of versions and roles in docs/migrating.md, and the README, agree with cluster/versions.py."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from proconsul.cluster.versions import Support, support_of
+
+ROOT = Path(__file__).resolve().parents[3]
+VERSIONS = [f"1.{minor}.{patch}" for minor in range(8, 40) for patch in range(30)] + ["2.0.0"]
+TESTED = [version for version in VERSIONS if support_of(version) is Support.TESTED]
+ACCEPTED = [version for version in VERSIONS if support_of(version) is not Support.REFUSED]
+LAST = ACCEPTED[-1].rpartition(".")[0]
+
+
+def _section(page: str, title: str) -> str:
+    text = (ROOT / page).read_text(encoding="utf-8")
+    return text.partition(f"\n## {title}\n")[2].partition("\n## ")[0]
+
+
+def test_the_accepted_versions_are_one_range_of_the_community_edition() -> None:
+    assert VERSIONS[: len(ACCEPTED)] == ACCEPTED
+    assert {support_of(f"{version}+ent") for version in VERSIONS} == {Support.REFUSED}
+
+
+def test_the_table_says_what_the_code_decides() -> None:
+    lines = _section("docs/migrating.md", "Versions and roles").splitlines()
+    assert [line.strip("| ").split(" | ") for line in lines if line.startswith("| ")] == [
+        ["Consul", "Its client", "Its server", "A voter beside it", "Its secondary", "Its primary"],
+        *([version, *[Support.TESTED] * 5] for version in TESTED),
+        [f"Others from 1.8 to {LAST}", *[Support.EXPECTED] * 5],
+        [
+            f"After {LAST}, or Enterprise",
+            "unknown",
+            "unknown",
+            Support.REFUSED,
+            "unknown",
+            "unknown",
+        ],
+    ]
+
+
+def test_the_readme_names_the_same_versions() -> None:
+    text = " ".join(_section("README.md", "Which versions of Consul").split())
+    assert f"{Support.TESTED} with Consul {' and '.join(TESTED)}." in text
+    assert f"from 1.8 to {LAST} are {Support.EXPECTED}" in text
+    assert f"{Support.REFUSED} with versions after {LAST}, with Enterprise" in text
