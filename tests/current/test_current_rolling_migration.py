@@ -7,16 +7,19 @@ The secondary goes first in both directions, so that each program is the other's
 
 from __future__ import annotations
 
+import time
 from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
 import pytest
 from deployment_checks import acl_replication_tells_the_truth, leaf_chains
-from deployments import CURRENT, OURS, run_by
-from e2e_support import leader_of, nothing_exchanged, status_shows
+from deployments import CURRENT, OURS
+from e2e_support import first_servers, leader_of, nothing_exchanged, status_shows
 from meshed_federation import MeshedFederation, federation_spec
-from migration_load import Applications
+from migration_load import Applications, Seen
 from migration_steps import replace
 
 from proconsul.testing.datacenters import proof
@@ -30,9 +33,7 @@ pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(1800)]
 KINDS = ("write", "read", "look up", "wait", "resolve", "watch", "allowed call", "denied call")
 
 
-def test_a_used_federation_becomes_ours_and_goes_back(
-    worlds: Worlds, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_used_federation_becomes_ours_and_goes_back(worlds: Worlds) -> None:
     with worlds(federation_spec(CURRENT, CURRENT, primary_servers=3)) as world:
         federation = MeshedFederation(world)
         federation.load.start()
@@ -44,8 +45,7 @@ def test_a_used_federation_becomes_ours_and_goes_back(
                     _migrate(federation, datacenter, software)
         finally:
             federation.load.close()
-            with capsys.disabled():
-                _print_counts(federation.load)
+            _print_counts(federation.load)
         assert federation.load.wrong == []
         for host in world.hosts:
             until(partial(federation.load.check_nothing_lost, host), f"{host.name} answers")
@@ -59,19 +59,40 @@ def _migrate(federation: MeshedFederation, datacenter: str, software: Software) 
     leader = leader_of(world, datacenter)
     followers = [server for server in world.servers(datacenter) if server is not leader]
     for host in [*followers, leader, *world.clients(datacenter), *world.gateways(datacenter)]:
-        replace(world, host, software)
-        proof.wan_alive(world, WAIT_TIMEOUT_S)
-        federation.check_progress()
+        with _step(federation):
+            replace(world, host, software)
     # The Envoys have outlived their agents, and must now follow the new ones.
     federation.check_intentions_change()
-    federation.restart_envoys(datacenter)
-    federation.check_progress()
+    with _step(federation):
+        print(f"[measured] all Envoys of {datacenter} restart")
+        federation.restart_envoys(datacenter)
     proof.whole(world)
     acl_replication_tells_the_truth(world)
     for client in world.clients():
         until(partial(leaf_chains, world, client, f"{software.value}-{datacenter}"), "a new leaf")
-    for host in run_by(world, OURS)[:1]:
-        status_shows(world, host, 0)
+    for server in first_servers(world):
+        if server.software is OURS:
+            status_shows(world, server, 0)
+
+
+@contextmanager
+def _step(federation: MeshedFederation) -> Iterator[None]:
+    """Waits after the block until everything works again, and prints what failed meanwhile."""
+    before = _failures(federation.load)
+    yield
+    begun = time.monotonic()
+    proof.wan_alive(federation.world, WAIT_TIMEOUT_S)
+    federation.check_progress()
+    failed = dict(_failures(federation.load) - before)
+    print(f"[measured]   all works {time.monotonic() - begun:.1f} s later; failed: {failed}")
+
+
+def _failures(load: Applications) -> Counter[str]:
+    return Counter({kind: sum(seen.errors.total() for seen in _of(load, kind)) for kind in KINDS})
+
+
+def _of(load: Applications, kind: str) -> list[Seen]:
+    return [seen for name, seen in load.seen.items() if f" {kind}" in name]
 
 
 def _lasting_state(world: World) -> dict[str, Any]:
@@ -99,7 +120,7 @@ def _print_counts(load: Applications) -> None:
     print(f"\n{'request':<14}{'succeeded':>10}{'failed':>8}{'longest gap':>13}")
     errors: Counter[str] = Counter()
     for kind in KINDS:
-        rows = [seen for name, seen in load.seen.items() if f" {kind}" in name]
+        rows = _of(load, kind)
         failed = sum((seen.errors for seen in rows), Counter[str]())
         errors += failed
         # A watcher waits for the next step of the test.
