@@ -48,7 +48,7 @@ interop-current: setup peers
 	$(if $(CONSUL),,$(error Give the path of a Consul binary: make interop-current CONSUL=/usr/bin/consul))
 	@$(CONSUL) version | sed -n 1p
 	PROCONSUL_REQUIRE_PEERS=1 PROCONSUL_CURRENT_CONSUL_BIN=$(CONSUL) \
-	  $(PEERS_PYTEST) -n $(PYTEST_JOBS) --dist loadfile --timeout=1800 tests/current $(ARGS)
+	  $(PEERS_PYTEST) -n $(PYTEST_JOBS) --dist loadfile --timeout=1800 -raP tests/current $(ARGS)
 
 # What measures time has the cores for itself, afterwards. Status 5: ARGS name no test of that kind
 e2e: setup peers

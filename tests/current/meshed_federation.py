@@ -22,6 +22,7 @@ from migration_load import DNS_PORT, SERVICE, Applications, successful
 
 from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.api import ApiError
+from proconsul.testing.datacenters.envoy_admin import EnvoyAdmin
 from proconsul.testing.datacenters.mesh import Instance, Mesh, call, upstream
 from proconsul.testing.datacenters.netns_network import NetnsNetwork
 from proconsul.testing.datacenters.spec import (
@@ -133,6 +134,22 @@ class MeshedFederation:
             caller.reaches(destination, destination)
             until(partial(api.delete, path), "the intention is deleted")
             caller.is_refused(destination)
+
+    def check_envoys_follow(self, datacenter: str) -> None:
+        """Waits until the gateway learns a new service, and all Envoys accept what their agents send."""
+        host, name = self.world.gateways(datacenter)[0], f"new-{self._revision}"
+        gateway = EnvoyAdmin(self.world.envoy_admin(host))
+        self.mesh.register(host, {"Name": name, "Port": 80, "Connect": {"Native": True}})
+
+        def envoys_follow() -> None:
+            assert gateway.health(f"{name}.") == {"HEALTHY": 1}
+            for admin in (gateway, *(instance.admin for instance in self.instances.values())):
+                stats = admin.stats("update_rejected|control_plane.connected_state")
+                nonzero = [key for key, value in stats.items() if value]
+                assert nonzero == ["control_plane.connected_state"], nonzero
+
+        settles(envoys_follow)
+        self.world.api(host).put(f"/v1/agent/service/deregister/{name}")
 
     def restart_envoys(self, datacenter: str) -> None:
         """Restarts gateways and sidecars with the bootstrap files of the program that their hosts run now."""

@@ -62,7 +62,9 @@ def _migrate(federation: MeshedFederation, datacenter: str, software: Software) 
         with _step(federation):
             replace(world, host, software)
     # The Envoys have outlived their agents, and must now follow the new ones.
+    federation.check_envoys_follow(datacenter)
     federation.check_intentions_change()
+    federation.check_progress()
     with _step(federation):
         print(f"[measured] all Envoys of {datacenter} restart")
         federation.restart_envoys(datacenter)
