@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -143,7 +144,7 @@ def test_a_server_of_consul_joins_only_without_entries(agents: Agents, trailing_
         ("/v1/snapshot", snapshot),
         (f"{IXN}/exact?source=a&destination=b", {"Permissions": PERMISSIONS}),
     ):
-        assert b"Consul 1.8, which cannot read them" in ours.request("PUT", path, body)[2]
+        assert re.search(b"service-intentions.*Consul 1.8", ours.request("PUT", path, body)[2])
 
 
 def test_a_follower_of_consul_refuses_entries_with_the_reason(agents: Agents) -> None:

@@ -226,7 +226,12 @@ class Intentions:
             shown = yield from filter_rows(
                 found.all, lambda intention: ixn.can_read(intention, authorizer)
             )
-            return QueryResult(index, {"intentions": (yield from wanted.select(shown))}, watch)
+            fields: dict[str, object] = {"intentions": (yield from wanted.select(shown))}
+            # A server of Consul that forwards our secondary's request drops `stored_intentions` and adds
+            # `legacy`. Consul's own replication of rows sends neither, and would stop at this origin.
+            if request.legacy is not UNSET and self._context.store.intentions.is_migrated:
+                fields["data_origin"] = ixn.ORIGIN_ENTRIES
+            return QueryResult(index, fields, watch)
 
         def stored() -> Steps[ScanResult]:
             index, found, watch = self._context.store.intentions.stored()

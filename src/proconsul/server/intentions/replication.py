@@ -116,7 +116,7 @@ class IntentionReplica:
         if listed.entries is not UNSET:
             return listed.index, Remote(listed.intentions or [], listed.entries, is_migrated)
         if not is_migrated:
-            return listed.index, Remote(listed.intentions or [], [])
+            return listed.index, Remote(as_rows(listed.intentions or [], []), [])
         request = DCSpecificRequest(token=token, kinds=[c.SERVICE_INTENTIONS])
         response = await read(methods.CONFIG_ENTRY_LIST_ALL, request)
         unclear = {entry.name: f"{entry.name}: {entry.reason}" for entry in response.opaque}

@@ -9,6 +9,8 @@ from typing import Any
 from uuid import UUID
 
 import pytest
+from msgspec import UNSET
+from msgspec.structs import replace
 from replication_support import Datacenter, federated, in_virtual_time
 
 from proconsul.domain import intention as ixn
@@ -169,3 +171,23 @@ def test_an_empty_namespace_in_a_query_is_the_default_one() -> None:
     row = ixn.completed(ixn.Intention(source_name="web", destination_name="db", action="deny"))
     assert ixn.Ranked([row]).matching(ixn.MATCH_DESTINATION, IntentionMatchEntry("", "db")) == [row]
     assert ixn.decides(row, "", "web") is False
+
+
+@in_virtual_time
+async def test_entries_arrive_whole_through_a_server_of_consul_that_forwards() -> None:
+    async with federated() as pair:
+        primary: Any = pair.primary
+        secondary: Any = pair.secondary
+        await secondary.stop()
+        await with_both_forms(primary)
+        await migrate(primary)
+        send = secondary.call_datacenter
+
+        def forward(method: Any, datacenter: str, request: Any) -> Any:
+            if method == methods.INTENTION_LIST:
+                request = replace(request, stored_intentions=UNSET, legacy=False)
+            return send(method, datacenter, request)
+
+        secondary.call_datacenter = forward
+        await secondary.start()
+        await pair.converged()
