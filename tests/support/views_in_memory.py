@@ -53,6 +53,7 @@ class ClientInMemory:
         self.http = copy.copy(server)
         """Its `ask` and `lookup` go to the client."""
         api = build_api(self.agent, HttpApiConfig("dc1", "c1", str, acls_enabled=True))
+        self.agent.reader = server.reader
         self.http.cache = ResponseCache(api, self.agent, str)
 
     def change_server(self) -> None:

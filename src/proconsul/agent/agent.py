@@ -81,7 +81,7 @@ class Agent:
         self.stopped = asyncio.Event()
         """Set once the agent was told to leave: the process ends."""
         # Calls of HTTP and DNS clients are frequent, so they go directly to the core.
-        self.rpc, self.try_rpc = core.rpc, core.try_rpc
+        self.rpc, self.try_rpc, self.reader = core.rpc, core.try_rpc, core.reader
         self.state_version, self.snapshot = core.state_version, core.snapshot
         self.contact_if_unchanged, self.counts_calls = core.contact_if_unchanged, core.counts_calls
         core.on_lan_event = self._lan_event

@@ -1,8 +1,4 @@
-"""The core of a client agent: a member of the LAN pool that sends its calls to one of the servers.
-
-The router chooses the server. A server that fails goes to the end of the router's list
-(agent/consul/client.go, agent/router/manager.go).
-"""
+"""The core of a client agent: a member of the LAN pool that sends its calls to one of the servers."""
 
 from __future__ import annotations
 
@@ -21,6 +17,7 @@ from proconsul.acl.token_rows import NothingKnown
 from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.certificates import Use, agent_certificate
 from proconsul.agent.config import ClientConfig
+from proconsul.agent.server_calls import ServerCalls
 from proconsul.agent.views.health import HealthViews
 from proconsul.agent.views.route import ViewRoute
 from proconsul.cluster.pools import make_pool
@@ -42,22 +39,19 @@ from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.rpc import methods
 from proconsul.rpc.admission import decode_response
 from proconsul.rpc.caller import with_options
-from proconsul.rpc.cross_dc import deadline_of
 from proconsul.rpc.dependencies import Dependencies
 from proconsul.rpc.dialer import Destination, HopError
 from proconsul.rpc.direct_dialer import DirectDialer
+from proconsul.rpc.etag import ConditionalReader
 from proconsul.rpc.limits import Rates
-from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotRelay
 from proconsul.rpc.table import Method, RequestT, ResponseT
-from proconsul.runtime.clients import BusyError
 from proconsul.runtime.loops import LoopThread
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import host_port
-from proconsul.util.errors import ProconsulError, RemoteError
-from proconsul.util.throttle import LogDeduplicator
+from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
     from proconsul.server.gateway_federation import Federation
@@ -92,17 +86,19 @@ class ClientCore:
         self.router = Router(identity.datacenter, self._rng)
         self.router.add_area(AREA_LAN)
         dialer = DirectDialer(self.tls, identity.domain, config.rpc_source)
-        self.pool, self._snapshots = ConnectionPool(dialer, metrics), SnapshotRelay(dialer)
+        self.pool = ConnectionPool(dialer, metrics, batches=True)
+        self._snapshots = SnapshotRelay(dialer)
         self._gossip = LoopThread("gossip")
         """Gossip has a thread of its own, so that other members get responses even if this agent is busy."""
         self.lan = self._lan_pool()
         self.wan: GossipPool | None = None
         self.federation: Federation | None = None
         self._scope = TaskScope("client")
-        self._servers_changed = asyncio.Event()
+        self._calls = ServerCalls(config, self.router, self.pool, metrics, limit, self._scope)
+        self._call = self._calls.call
+        self.reader: ConditionalReader = self._calls
         self._failed_servers: dict[str, str] = {}
         """The gossip addresses of the servers that have failed and not left, by name."""
-        self._failures = LogDeduplicator()
         self._role_hints = RoleHints(self._fetch_primary)
         self._promotion = Promotion()
         self.acl = self._token_resolver()
@@ -146,6 +142,7 @@ class ClientCore:
         """Bind and become a member."""
         await self.lan.start()
         _ = self._scope.supervise("router", self._rebalance)
+        _ = self._scope.supervise("leader-route", self._calls.leader.run)
         _ = self._scope.supervise("metrics", self._measure)
         _ = self._scope.supervise("rejoin", self._rejoin)
         _ = self._scope.supervise("acl-cache", self.acl.watch_remote_rows)
@@ -213,10 +210,11 @@ class ClientCore:
                     log.info("adding server: server=%s", member.name)
                     self.router.add_server(AREA_LAN, server)
                     self.pool.moved(server.destination)
-                    self._servers_changed.set()
+                    self._calls.servers_changed.set()
                 else:
                     log.info("removing server: server=%s", member.name)
                     self.router.remove_server(AREA_LAN, server)
+                    self._calls.leader.failed(server)
         self.on_lan_event(event)
 
     def call(
@@ -245,43 +243,11 @@ class ClientCore:
             return await self._call(method, with_options(request, min_query_index=0))
         return response
 
-    async def _call(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
-        self.metrics.incr("consul.client.rpc", 1)
-        self.limit.admit()
-        if not method.is_read:
-            self.router.check_write(self.config.identity.datacenter, request)
-        body = encode(request)
-        loop = asyncio.get_running_loop()
-        give_up = loop.time() + self.config.rpc_hold_s
-        deadline = deadline_of(request, loop.time())
-        while True:
-            server = self.router.find_route(self.config.identity.datacenter)
-            failure: ProconsulError = errors.NoServersError()
-            if server is not None:
-                try:
-                    response = await self.pool.rpc(server.destination, method.name, body, deadline)
-                    return await decode_response(method, response)
-                except BusyError:  # this agent is busy, and the server is not to blame
-                    raise
-                except ProconsulError as error:
-                    failure = error
-                    repeat = may_repeat(method, error)
-                    if repeat or not isinstance(error, RemoteError):
-                        # A server that answers but knows no leader may be cut off from the others.
-                        self._failed(server, method, error)
-                    if not repeat:
-                        if (failure := error_for_caller(method, error)) is error:
-                            raise
-                        raise failure from error
-            if loop.time() >= give_up:
-                raise failure
-            if getattr(request, "min_query_index", 0):
-                body = encode(with_options(request, min_query_index=0))
-            await self._pause(server is not None)
-
-    async def rpc(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
+    def rpc(
+        self, method: Method[RequestT, ResponseT], request: RequestT
+    ) -> Coroutine[Any, Any, ResponseT]:
         """Does the same as `call`, which counts every call against `limits.rpc_rate`."""
-        return await self.call(method, request)
+        return self.call(method, request)
 
     def try_rpc(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT | None:
         """Returns the response if a current view has it."""
@@ -302,16 +268,6 @@ class ClientCore:
         """There is no state."""
         return
 
-    def _failed(self, server: ServerMeta, method: Method, error: ProconsulError) -> None:
-        where = host_port(server.address)
-        is_new = self._failures.should_log(f"{where} {error}", asyncio.get_running_loop().time())
-        log.log(
-            logging.ERROR if is_new else logging.DEBUG,
-            "RPC failed to server: method=%s server=%s error=%s",
-            method, where, error,
-        )  # fmt: skip
-        self.router.failed(server)
-
     async def snapshot(
         self, request: SnapshotRequest, body: AsyncIterator[bytes]
     ) -> tuple[SnapshotResponse, SnapshotBody]:
@@ -325,17 +281,6 @@ class ClientCore:
                 failure = error
                 self.router.failed(server)
         raise failure
-
-    async def _pause(self, had_server: bool) -> None:
-        step = self.config.rpc_hold_s / 16
-        self._servers_changed.clear()
-        try:
-            async with asyncio.timeout(self._rng.uniform(step / 8, step)):
-                if had_server:
-                    await asyncio.sleep(step)
-                await self._servers_changed.wait()
-        except TimeoutError:
-            return
 
     def limit_others(self, connections: int, requests: Rates) -> None:
         """Nothing to do: other agents ask nothing of a client."""

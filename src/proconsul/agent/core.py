@@ -19,6 +19,7 @@ from proconsul.domain.operator import SnapshotRequest, SnapshotResponse
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc.dependencies import Dependencies
+from proconsul.rpc.etag import ConditionalReader
 from proconsul.rpc.limits import Rates
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.rpc.snapshot_stream import SnapshotBody
@@ -41,6 +42,8 @@ class AgentCore(Protocol):
     """Counts the calls that HTTP and DNS clients cause (`limits.rpc_rate`)."""
     views: HealthViews | None
     """None on servers, and without `use_streaming_backend`."""
+    reader: ConditionalReader
+    """Makes and revalidates the reads whose HTTP responses are stored."""
     lan: GossipPool
     wan: GossipPool | None
     """None on clients, and on servers of a single datacenter."""

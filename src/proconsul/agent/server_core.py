@@ -14,6 +14,7 @@ from proconsul.agent.views.health import HealthViews
 from proconsul.domain.catalog import SERF_CHECK_ID
 from proconsul.gossip.pool import PoolEvent
 from proconsul.rpc.dependencies import Dependencies
+from proconsul.rpc.etag import ConditionalReader
 from proconsul.rpc.limits import Rates
 from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.server.config import ServerConfig
@@ -45,6 +46,7 @@ class ServerCore:
         self.start, self.leave, self.aclose = server.start, server.leave, server.aclose
         self.call, self.snapshot = server.call, server.snapshots.snapshot
         self.stats = server.stats
+        self.reader: ConditionalReader = server.conditional_reads
 
     def _member_event(self, is_wan: bool, event: PoolEvent) -> None:
         if not is_wan:

@@ -1,6 +1,7 @@
 """One pooled connection to a server: a yamux session and its idle streams.
 
-As in Consul's `agent/pool`, a stream carries one call at a time and is then kept for the next call.
+As in Consul's `agent/pool`, a stream carries one call at a time and is then kept for the next call. If the
+server is proconsul, short calls share one batch stream instead.
 """
 
 from __future__ import annotations
@@ -12,13 +13,16 @@ from proconsul.domain.decoding import BATCH_BYTES
 from proconsul.net.buffer import StreamError
 from proconsul.net.stream import PushStream
 from proconsul.rpc.admission import charge_response
+from proconsul.rpc.batch.client import BatchClient, Outcome
+from proconsul.rpc.cross_dc import CALL_S
 from proconsul.rpc.errors import ReplacedError, TransportError
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.yamux.session import YamuxSession
-from proconsul.rpc.yamux.stream import YamuxStream, write_message
+from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.time_limit import TimeLimit
-from proconsul.util.errors import RemoteError, WireError
+from proconsul.util.errors import ProconsulError, RemoteError, WireError
+from proconsul.wire.batch import OFFER, OFFER_METHOD
 from proconsul.wire.netrpc import PART_BYTES, encode_request, response_decoder
 
 RESPONSE_BYTES_MAX = 256 * 1024 * 1024
@@ -27,6 +31,8 @@ PROBE_TIMEOUT_S = 3.0
 """After a call timed out, the server must answer a ping within this time."""
 ROUND_TRIP_S_MAX = 1.0
 """A ping that took longer has measured a busy server, not the distance."""
+BATCHED_S_MAX = CALL_S
+"""Calls with a later deadline are blocking queries, which would use up the places in the batch stream."""
 
 S = TypeVar("S", bound=PushStream)
 
@@ -52,7 +58,7 @@ class RpcClientStream(Generic[S]):
         sent = False
         try:
             if len(body) <= PART_BYTES:
-                write_message(self.stream, method, encode_request(method, self._seq, body))
+                self.stream.write_nowait(encode_request(method, self._seq, body))
             else:
                 self.stream.write_nowait(encode_request(method, self._seq, b""))
                 self.stream.write_nowait(body)
@@ -62,7 +68,16 @@ class RpcClientStream(Generic[S]):
                 self.stream.on_end(self.stream.abort)
                 await self.stream.drain()
                 self.stream.on_end(None)
-            decoder, uncounted = self._decoder, 0
+        except StreamError as error:
+            raise TransportError(
+                f"rpc error making call: {error}", safe_to_retry=not sent
+            ) from error
+        return await self.receive(method)
+
+    async def receive(self, method: str) -> bytes:
+        """Returns the body of the next response. Raises `RemoteError`, `TransportError`, `BusyError`."""
+        decoder, uncounted = self._decoder, 0
+        try:
             while (response := decoder.next()) is None:
                 data = await self.stream.read()
                 if not data:
@@ -72,9 +87,7 @@ class RpcClientStream(Generic[S]):
                     uncounted = 0
                 decoder.feed(data)
         except (StreamError, WireError) as error:
-            raise TransportError(
-                f"rpc error making call: {error}", safe_to_retry=not sent
-            ) from error
+            raise TransportError(f"rpc error making call: {error}", safe_to_retry=False) from error
         if response.seq != self._seq:
             raise TransportError("rpc error making call: answer out of order", safe_to_retry=False)
         if response.error:
@@ -93,7 +106,10 @@ class PooledConnection:
         windows: ByteBudget[object] | None = None,
     ) -> None:
         """With `windows`, receive windows grow within that budget."""
-        self.session = YamuxSession(stream, client=True, windows=windows)
+        self.batch: BatchClient | None = None
+        self.may_offer = True
+        """False while batches are being offered, and after the server has declined them."""
+        self.session = YamuxSession(stream, client=True, on_stream=self._accept, windows=windows)
         self.called = asyncio.Event()
         """Set whenever a call begins."""
         self._in_flight: dict[YamuxStream, str] = {}
@@ -105,7 +121,7 @@ class PooledConnection:
         """The number of calls in progress."""
         self.last_used = now
         """When the last call ended."""
-        self._clock = asyncio.get_running_loop().time
+        self.loop = asyncio.get_running_loop()
 
     @property
     def usable(self) -> bool:
@@ -125,8 +141,26 @@ class PooledConnection:
         """
         return self.session.closed or (self.calls == 0 and not self.session.core.pinging)
 
-    async def call(self, method: str, body: bytes, deadline: float) -> bytes:
-        """Makes one call on an idle or new stream. Returns the body of the response.
+    async def offer_batches(self, deadline: float) -> None:
+        """Sets `batch` if the server accepts the offer before `deadline`."""
+        client, self.batch, declined = None, None, False
+        try:
+            client = await self._open(deadline)
+            async with asyncio.timeout_at(deadline):
+                declined = await client.call(OFFER_METHOD, OFFER) != OFFER
+            if not declined:
+                self.batch, client = BatchClient(client.stream), None
+        except (ProconsulError, TimeoutError) as error:
+            declined = isinstance(error, RemoteError)
+        finally:
+            self.may_offer = not declined
+            if client is not None:
+                client.stream.close_nowait()
+
+    async def call(
+        self, method: str, body: bytes, deadline: float, outcome: Outcome | None = None
+    ) -> bytes:
+        """Makes one call, or finishes the batched call that had this `outcome`. Returns the response's body.
 
         Raises `RemoteError`, `TransportError`, or `TimeoutError` at `deadline` (event loop's clock).
         """
@@ -135,9 +169,21 @@ class PooledConnection:
         client: RpcClientStream[YamuxStream] | None = None
         healthy = False
         try:
-            client = self._take_idle() or await self._open(deadline)
+            is_short = deadline <= self.loop.time() + BATCHED_S_MAX
+            if outcome is None and is_short and self.batch and self.batch.accepts(body):
+                outcome = await self.batch.call(method, body, deadline)
+            if isinstance(outcome, bytes):
+                return outcome
+            if isinstance(outcome, Exception):
+                raise outcome
+            if outcome is not None:
+                client = RpcClientStream(outcome)
+            else:
+                client = self._take_idle() or await self._open(deadline)
             self._in_flight[client.stream] = method
             with client.limit.until(deadline):
+                if outcome is not None:
+                    return await client.receive(method)
                 response = await client.call(method, body)
                 healthy = True
                 return response
@@ -152,7 +198,8 @@ class PooledConnection:
             raise
         finally:
             self.calls -= 1
-            self.last_used = self._clock()
+            self.last_used = self.loop.time()
+            del outcome  # an error refers to this frame, which would form a cycle
             if client is not None:
                 del self._in_flight[client.stream]
                 self._give_back(client, healthy=healthy)
@@ -164,6 +211,8 @@ class PooledConnection:
         """
         self._is_replaced = True
         self.session.stop_opening()
+        if self.batch is not None:
+            self.batch.fail_reads()
         for stream, method in list(self._in_flight.items()):
             if _is_read(method):
                 stream.close_nowait()
@@ -174,6 +223,11 @@ class PooledConnection:
         for client in self._idle:
             client.limit.close()
         await self.session.aclose()
+
+    def _accept(self, stream: YamuxStream) -> None:
+        if self.batch is None:
+            raise StreamError("unexpected stream")
+        self.batch.accept(stream)
 
     def _take_idle(self) -> RpcClientStream[YamuxStream] | None:
         while self._idle:

@@ -29,6 +29,7 @@ from proconsul.rpc.cross_dc import CrossDatacenter, Peers, deadline_of
 from proconsul.rpc.dependencies import Dependencies, current
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.encoding import CACHE_S, encode_response
+from proconsul.rpc.etag import ConditionalBody
 from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.read_batching import ReadBatcher
@@ -151,7 +152,7 @@ class ForwardConfig(Struct, frozen=True):
         return FORWARDED_QUERIES_MAX * self.conns_per_client // defaults.RPC_CONNS_PER_CLIENT_MAX
 
 
-class _Encoded(Struct, frozen=True):
+class Encoded(Struct, frozen=True):
     """The response of another server, which is passed on unchanged."""
 
     body: bytes
@@ -232,7 +233,7 @@ class Forwarder:
         if (prepared := self._prepare(endpoint, request)) is not request:
             request, body = prepared, encode(prepared)
         response = await self._route(endpoint, request, body, peer.address)
-        if isinstance(response, _Encoded):
+        if isinstance(response, Encoded):
             return [response.body]
         try:
             return await encode_response(self._encoder, response)
@@ -248,6 +249,12 @@ class Forwarder:
         endpoint = self._table[method]
         return self._route(endpoint, self._prepare(endpoint, request), b"", None)
 
+    def read(self, method: Method, request: Any, body: ConditionalBody) -> Awaitable[Any]:
+        """Handles a conditional read from this process. A forwarded response stays `Encoded`."""
+        endpoint = self._table[method]
+        prepared = self._prepare(endpoint, request)
+        return self._route(endpoint, prepared, body if prepared is request else b"", None)
+
     def try_call(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT | None:
         """Returns the response to a read if this server can give it synchronously; None if it has to wait.
 
@@ -260,23 +267,26 @@ class Forwarder:
             not method.is_read
             or bool(getattr(request, "min_query_index", 0))
             or bool(getattr(request, "require_consistent", False))
-            or not self._can_serve(method, request)
+            or not self.can_serve(method, request)
         ):
             return None
         response = run_synchronously(self._serve(endpoint, request, None))
         if response is WOULD_WAIT:
             return None
+        self._note_call(method, request)
+        return cast("ResponseT", response)
+
+    def _note_call(self, method: Method, request: Any) -> None:
         if (dependencies := current()) is not None and (
             authorizer := self._known_authorizer(getattr(request, "token", ""))
         ) is not None:
             dependencies.called(method, request, authorizer)
-        return cast("ResponseT", response)
 
     def still_holds(self, dependencies: Dependencies) -> bool:
         """Returns True if `try_call` would give the same response again, provided that its watch is
         current."""
         return (
-            self._can_serve(dependencies.method, dependencies.request)
+            self.can_serve(dependencies.method, dependencies.request)
             and self._known_authorizer(dependencies.request.token) is dependencies.authorizer
         )
 
@@ -287,7 +297,7 @@ class Forwarder:
         except ProconsulError:
             return None
 
-    def _can_serve(self, method: Method, request: Any) -> bool:
+    def can_serve(self, method: Method, request: Any) -> bool:
         """Returns True if this server can answer the request itself, as things are now."""
         if method.route is Routing.HERE:
             return True
@@ -335,8 +345,9 @@ class Forwarder:
             endpoint.resolves is not None and not endpoint.resolves(request)
         ):
             return self._handle(endpoint, request, Call(NOBODY, source))
-        if not endpoint.method.is_read and (
-            authorizer := self._known_authorizer(getattr(request, "token", ""))
+        token: str = getattr(request, "token", "")
+        if not getattr(request, "min_query_index", 0) and (
+            authorizer := self._known_authorizer(token)
         ):
             return self._handle(endpoint, request, Call(authorizer, source))
         return self._authorize(endpoint, request, source)
@@ -403,11 +414,13 @@ class Forwarder:
         body: bytes,
         source: tuple[str, int] | None,
     ) -> Any:
-        """Returns the response. For a call from the network, a forwarded response stays `_Encoded`.
+        """Returns the response. For a call from the network, a forwarded response stays `Encoded`.
 
         `body` is the encoded request, or empty if it has not been encoded yet.
         """
         method = endpoint.method
+        is_conditional = isinstance(body, ConditionalBody)
+        keeps_encoding = is_conditional or source is not None
         routed = method.route is not Routing.HERE
         datacenter = getattr(request, method.datacenter_field) if routed else ""
         if datacenter not in ("", self._config.datacenter):
@@ -415,14 +428,17 @@ class Forwarder:
                 request, body = stripped, b""
             there = partial(self._cross_dc.send, method, datacenter, request)
             response = await self._forward(method, request, body or encode(request), there, source)
-            return await self._for_caller(method, response, source)
+            return await self._for_caller(method, response, keeps_encoding)
         loop, give_up = asyncio.get_running_loop(), 0.0
         while True:
             changed, began = self._changed, loop.time()
-            if source is not None and not method.is_read and not self._can_serve(method, request):
+            is_ours = self.can_serve(method, request)
+            if source is not None and not method.is_read and not is_ours:
                 self._refuse_if_deposed(began)
             try:
-                if self._can_serve(method, request):
+                if is_ours:
+                    if is_conditional:
+                        self._note_call(method, request)
                     return await self._serve(endpoint, request, source)
                 leader = partial(self._to_leader, loop, method, deadline_of(request, began))
                 response = await self._forward(
@@ -439,14 +455,12 @@ class Forwarder:
                         raise
                     raise error_for_caller(method, error) from error
             else:
-                return await self._for_caller(method, response, source)
+                return await self._for_caller(method, response, keeps_encoding)
             await self._pause(changed)
 
-    async def _for_caller(
-        self, method: Method, response: bytes, source: tuple[str, int] | None
-    ) -> Any:
-        if source is not None:
-            return _Encoded(response)
+    async def _for_caller(self, method: Method, response: bytes, keeps_encoding: bool) -> Any:
+        if keeps_encoding:
+            return Encoded(response)
         return await decode_response(method, response)
 
     async def _pause(self, changed: asyncio.Event) -> None:
@@ -470,7 +484,8 @@ class Forwarder:
             return self._blocking(send, body, source) if client.get() else send(body)
         if method.is_random or not method.is_read:
             return send(body)
-        return self._batcher.read((method.name, body), partial(send, body))
+        etag = body.etag if isinstance(body, ConditionalBody) else b""
+        return self._batcher.read((method.name, body + etag), partial(send, body))
 
     async def _blocking(self, send: SendBody, body: bytes, source: tuple[str, int] | None) -> bytes:
         """Forwards a blocking query of the current client. Raises `BusyError` if too many wait already."""

@@ -8,16 +8,18 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import TypeAlias, cast
 
 from proconsul.net.stream import PushStream
 from proconsul.rpc import liveness
+from proconsul.rpc.batch.client import Outcome
 from proconsul.rpc.connection import PooledConnection
 from proconsul.rpc.dialer import Destination, Dialer, Purpose
 from proconsul.rpc.errors import DeadlineError, ReplacedError, TransportError
+from proconsul.rpc.etag import TaggedRead
 from proconsul.rpc.methods import OPERATOR_TRANSFER_LEADER, request_bytes_max
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scope import TaskScope
@@ -46,6 +48,8 @@ PROBE_ROUND_TRIPS = 5
 
 ConnectionKey: TypeAlias = tuple[Destination, int]
 """A server and the number of a connection to it. A number is used only while the lower ones are full."""
+Finish: TypeAlias = Callable[[], Awaitable[bytes]]
+"""Finishes a call that has been started. Returns the body of the response, or raises `ProconsulError`."""
 
 
 class ConnectionPool:
@@ -57,15 +61,16 @@ class ConnectionPool:
         metrics: Metrics,
         *,
         idle_s: float = IDLE_S,
+        batches: bool = False,
         on_reconnected: Callable[[Destination], None] | None = None,
         is_remote: Callable[[Destination], bool] = lambda _: False,
     ) -> None:
         """`on_reconnected` is called after a server whose connection broke has been dialled again.
 
         `is_remote` selects the servers behind a WAN. Their connections have growing receive windows, and
-        are replaced if they fall silent.
+        are replaced if they fall silent. With `batches`, a connection offers batches at its second use.
         """
-        self._is_remote = is_remote
+        self._is_remote, self._batches = is_remote, batches
         self._windows = ByteBudget[object](WINDOWS_BYTES_MAX)
         self._dialer, self._metrics, self._idle_s = dialer, metrics, idle_s
         self._on_reconnected = on_reconnected
@@ -92,6 +97,8 @@ class ConnectionPool:
         try:
             connection = self._connections.get((to, 0))
             if connection is not None and connection.usable and connection.calls < CALLS_MAX:
+                if connection.batch is None or connection.batch.closed:
+                    self._offer_batches(connection)
                 try:
                     return await connection.call(method, body, deadline)
                 except TransportError as error:
@@ -108,15 +115,40 @@ class ConnectionPool:
                 if response := await grpc.transfer_leader(self._dialer, to, body, deadline):
                     return cast("bytes", response)
             raise
-        except TimeoutError:
-            self._metrics.incr("consul.client.rpc.timeout")
-            raise DeadlineError(
-                f"rpc error making call: {method} to {to.node} in {to.datacenter}: "
-                "no answer before the deadline"
-            ) from None
-        except ProconsulError:
-            self._metrics.incr("consul.client.rpc.failed")
+        except (ProconsulError, TimeoutError) as error:
+            self._count_failure(to, method, error)
             raise
+
+    def start(
+        self,
+        to: Destination,
+        read: TaggedRead,
+        deadline: float,
+        done: Callable[[bytes | Finish], None],
+    ) -> bool:
+        """Starts a conditional read without a task. Returns False if no batch stream can take it now.
+
+        `done` gets a short response, or else a function that it must await. `to` must be in this datacenter,
+        because `rpc.liveness` does not watch these calls.
+        """
+        connection = self._connections.get((to, 0))
+        if (
+            connection is None
+            or connection.batch is None
+            or not connection.batch.accepts(read.body)
+        ):
+            return False
+        method, connection.last_used = read.method.name, connection.loop.time()
+
+        def received(outcome: Outcome) -> None:
+            if isinstance(outcome, bytes):
+                done(outcome)
+            else:
+                finish = partial(connection.call, method, read.body, deadline, outcome)
+                done(partial(self._finish, to, method, finish))
+
+        connection.batch.send(method, read.body, read.etag, deadline, received)
+        return True
 
     async def ping(self, to: Destination, deadline: float) -> bool:
         """Returns True if the server answers `Status.Ping` before `deadline`."""
@@ -148,6 +180,11 @@ class ConnectionPool:
         for key in [key for key in self._connections if key[0].datacenter == datacenter]:
             self._connections.pop(key).session.abort()
 
+    def abort(self, to: Destination) -> None:
+        """Closes the current connections to one server. Their calls fail."""
+        for key in [key for key in self._connections if key[0] == to]:
+            self._connections.pop(key).session.abort()
+
     def moved(self, to: Destination) -> None:
         """Closes connections and dials to this server's old addresses. `to` has its new one.
 
@@ -176,6 +213,30 @@ class ConnectionPool:
             connection.session.abort()
 
     # -- inner workings
+
+    async def _finish(self, to: Destination, method: str, finish: Finish) -> bytes:
+        try:
+            return await finish()
+        except (ProconsulError, TimeoutError) as error:
+            self._count_failure(to, method, error)
+            raise
+
+    def _count_failure(self, to: Destination, method: str, error: Exception) -> None:
+        """Counts a call without a response. Raises `DeadlineError` for a `TimeoutError`."""
+        if isinstance(error, TimeoutError):
+            self._metrics.incr("consul.client.rpc.timeout")
+            raise DeadlineError(
+                f"rpc error making call: {method} to {to.node} in {to.datacenter}: "
+                "no answer before the deadline"
+            ) from None
+        if not isinstance(error, RemoteError):
+            self._metrics.incr("consul.client.rpc.failed")
+
+    def _offer_batches(self, connection: PooledConnection) -> None:
+        if self._batches and connection.may_offer and not self._closed:
+            connection.may_offer = False
+            deadline = connection.loop.time() + DIAL_TIMEOUT_S
+            _ = self._scope.spawn("offer", connection.offer_batches(deadline))
 
     async def _with_capacity(self, to: Destination, deadline: float) -> PooledConnection:
         """Returns the first connection to a server that has capacity for another call."""

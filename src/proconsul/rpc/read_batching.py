@@ -18,7 +18,7 @@ BATCH_S = 0.01
 """How long reads wait for the end of an earlier one. A slow response does not hold up all that follow."""
 
 ReadKey: TypeAlias = tuple[str, bytes]
-"""The method and the encoded request, which includes the token and the datacenter."""
+"""The method and the encoded request, which includes the token and the datacenter, with its entity tag."""
 
 
 class ReadBatcher:

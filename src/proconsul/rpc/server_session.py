@@ -17,11 +17,12 @@ from proconsul.net.stream import PeerInfo, PushStream, hold_unfinished
 from proconsul.rpc import methods
 from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.table import LARGE_REQUEST_BYTES_MAX
-from proconsul.rpc.yamux.stream import YamuxStream, write_message
+from proconsul.rpc.yamux.stream import YamuxStream
 from proconsul.runtime.scheduler import throttle
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError, WireError
+from proconsul.wire.batch import OFFER, OFFER_METHOD
 from proconsul.wire.netrpc import PART_BYTES, TooLargeError, encode_response, request_decoder
 
 log = logging.getLogger("proconsul.rpc")
@@ -53,8 +54,13 @@ class RpcServerSession:
         metrics: Metrics,
         request_bytes_max: int = REQUEST_BYTES_MAX,
         shared: SharedLimits | None = None,
+        serve_batches: Callable[[YamuxStream], Awaitable[None]] | None = None,
     ) -> None:
-        """Without `shared`, this stream shares its limits with no other."""
+        """Without `shared`, this stream shares its limits with no other.
+
+        `serve_batches` takes over a stream whose caller offers batches.
+        """
+        self._serve_batches = serve_batches
         self._stream, self._dispatch, self._metrics = stream, dispatch, metrics
         self._shared = shared = shared or SharedLimits()
         self._decoder = request_decoder(request_bytes_max, shared.request_bytes_max)
@@ -128,36 +134,17 @@ class RpcServerSession:
         if isinstance(self._stream, YamuxStream) and self._stream.broken:
             # The request was buffered until its sender gave up. A write would now overwrite newer ones.
             raise StreamError("the caller has abandoned its request")
+        is_offer = request.method == OFFER_METHOD and request.body == OFFER and decoder.idle
+        if is_offer and self._serve_batches and isinstance(self._stream, YamuxStream):
+            self._stream.on_end(None)
+            self._stream.write_nowait(encode_response(OFFER_METHOD, request.seq, OFFER))
+            await self._serve_batches(self._stream)
+            raise StreamError("the batch stream has ended")
         response = await self._respond(request.method, request.seq, request.body)
-        write_message(self._stream, request.method, response[0])
+        self._stream.write_nowait(response[0])
         if len(response) > 1 or self._stream.write_paused:
-            await self._send_rest(response)
+            await send_rest(self._stream, response, self._shared)
         return True
-
-    async def _send_rest(self, parts: list[bytes]) -> None:
-        """Writes all parts but the first as the peer reads them, and counts their memory meanwhile.
-
-        Raises `StreamError`, also if the peer does not read them in time.
-        """
-        stream, size = self._stream, sum(map(len, parts))
-        if size >= COUNTED_RESPONSE_BYTES:
-            # The parts in the middle are rows, which all callers with the same response share.
-            self._shared.hold_response(stream, parts[len(parts) // 2], size)
-        try:
-            async with asyncio.timeout(MESSAGE_S * (1 + size / RESPONSE_BYTES_PER_MESSAGE_S)):
-                await stream.drain()
-                for part in parts[1:]:
-                    for start in range(0, len(part), PART_BYTES):
-                        await asyncio.sleep(0)  # a peer may read as fast as we write
-                        await stream.write(part[start : start + PART_BYTES])
-        except TimeoutError:
-            log.error(
-                "closing an RPC stream whose response is not read: conn=%s", _from(stream.peer)
-            )
-            stream.abort()
-            raise StreamError("i/o timeout") from None
-        finally:
-            self._shared.unsent.release(stream)
 
     async def _refuse(self, error: TooLargeError) -> None:
         """Answers with the error, and discards the rest of the message until the caller ends the stream.
@@ -192,18 +179,48 @@ class RpcServerSession:
             if len(first) > PART_BYTES:
                 return [encode_response(method, seq, b""), first, *rest]
             return [encode_response(method, seq, first), *rest]
-        except ProconsulError as error:
-            return [encode_response(method, seq, b"", str(error) or type(error).__name__)]
-        except Exception:
-            self._metrics.incr("consul.rpc.request_error")
-            log.exception("RPC %s failed for %s", method, _from(self._stream.peer))
-            return [encode_response(method, seq, b"", "internal error, see the server's log")]
+        except Exception as error:  # noqa: BLE001 - the edge where all errors become responses
+            message = error_message(error, method, self._stream.peer, self._metrics)
+            return [encode_response(method, seq, b"", message)]
 
     def _peer_gone(self) -> None:
         """Cancels the running request. The stream calls this when the peer closes it."""
         if self._task is not None and not self._task.done():
             self._abandoned = True
             self._task.cancel()
+
+
+async def send_rest(stream: PushStream, parts: list[bytes], shared: SharedLimits) -> None:
+    """Writes all parts but the first as the peer reads them, and counts their memory meanwhile.
+
+    Raises `StreamError`, also if the peer does not read them in time.
+    """
+    size = sum(map(len, parts))
+    if size >= COUNTED_RESPONSE_BYTES:
+        # The parts in the middle are rows, which all callers with the same response share.
+        shared.hold_response(stream, parts[len(parts) // 2], size)
+    try:
+        async with asyncio.timeout(MESSAGE_S * (1 + size / RESPONSE_BYTES_PER_MESSAGE_S)):
+            await stream.drain()
+            for part in parts[1:]:
+                for start in range(0, len(part), PART_BYTES):
+                    await asyncio.sleep(0)  # a peer may read as fast as we write
+                    await stream.write(part[start : start + PART_BYTES])
+    except TimeoutError:
+        log.error("closing an RPC stream whose response is not read: conn=%s", _from(stream.peer))
+        stream.abort()
+        raise StreamError("i/o timeout") from None
+    finally:
+        shared.unsent.release(stream)
+
+
+def error_message(error: Exception, method: str, peer: PeerInfo, metrics: Metrics) -> str:
+    """Returns the error of a response. A bug is logged, and the caller gets no details."""
+    if isinstance(error, ProconsulError):
+        return str(error) or type(error).__name__
+    metrics.incr("consul.rpc.request_error")
+    log.error("RPC %s failed for %s", method, _from(peer), exc_info=error)
+    return "internal error, see the server's log"
 
 
 def _from(peer: PeerInfo) -> str:

@@ -50,6 +50,7 @@ class ServerNetwork:
         self.connections = ConnectionPool(
             self.dialer,
             context.metrics,
+            batches=True,
             on_reconnected=federation.reconnected if federation else None,
             is_remote=lambda to: to.datacenter != context.datacenter,
         )

@@ -7,6 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from proconsul.rpc import insecure
+from proconsul.rpc.batch.server import BatchStreams
 from proconsul.rpc.enrolment import serve_enrolment
 from proconsul.rpc.listener import Handlers, ListenerConfig, RpcListener, StreamSlot
 from proconsul.rpc.server_session import RpcServerSession
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
     from proconsul.net.stream import PushStream
     from proconsul.net.tls_config import TlsContexts
     from proconsul.raft.node import RaftNode
+    from proconsul.rpc.conditional import ConditionalReads
     from proconsul.rpc.forward import Forwarder
     from proconsul.server.context import ServerContext
     from proconsul.server.gateway_federation import Federation
@@ -38,6 +40,7 @@ class ServerPort:
         own: LoopThread,
         tls: TlsContexts | None,
         forwarder: Forwarder,
+        reads: ConditionalReads,
         raft: RaftNode,
         snapshots: Snapshots,
         federation: Federation | None,
@@ -69,6 +72,9 @@ class ServerPort:
             on_enrolment=partial(serve_enrolment, forwarder.dispatch) if config.agent_ca else None,
         )
         self._listener = RpcListener(listener_config, handlers, context.metrics, tls, EventLoop())
+        self._batches = BatchStreams(
+            reads.dispatch, reads.confirm, context.metrics, self._listener.shared
+        )
         self.limiter = self._listener.limiter
         """Bounds the connections of each client."""
 
@@ -93,7 +99,11 @@ class ServerPort:
 
     async def _serve_rpc(self, stream: PushStream) -> None:
         await RpcServerSession(
-            stream, self._forwarder.dispatch, self._metrics, shared=self._listener.shared
+            stream,
+            self._forwarder.dispatch,
+            self._metrics,
+            shared=self._listener.shared,
+            serve_batches=self._batches.serve,
         ).serve()
 
     async def _serve_grpc(self, slot: StreamSlot, stream: PushStream) -> None:

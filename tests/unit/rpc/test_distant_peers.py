@@ -178,6 +178,6 @@ def test_a_peer_that_pretends_to_be_distant_gets_no_more_than_the_budget() -> No
         core.consumed(stream_id, size)
     granted = sum(stream.receive_window - size for stream in core._streams.values())
     assert 0 < granted == budget.total <= budget.limit
-    assert not core.has_grown(2), "the peer's own streams never grow"
+    assert not core.has_grown(2), "a stream that we have not accepted never grows"
     core.receive(wire.encode_header(wire.DATA, 0, 1, WINDOW_BYTES_MAX), 2)
     assert (core.failure, budget.total) == ("yamux: recv window exceeded", 0)

@@ -54,6 +54,7 @@ from proconsul.interfaces.http.responses import (
     redirect,
     text_response,
 )
+from proconsul.interfaces.http.revalidation import exchange_for
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Request, Response
 from proconsul.net.http.protocol import COUNTED_BYTES_MIN
@@ -295,6 +296,8 @@ class HttpApi:
         out = self.agent.try_rpc(method, request)
         if out is not None and not (heed_max_stale and _too_stale(request, out)):
             return render(out)
+        if (exchange := exchange_for(request)) is not None:
+            return exchange.query(method, request, render)
         return self._query_later(method, request, render, heed_max_stale=heed_max_stale)
 
     def may_use_cache(self, request: Any) -> bool:

@@ -21,9 +21,11 @@ def refuse_cross_origin(request: Request, response_headers: Mapping[str, str]) -
     origin = request.header(b"origin").lower()
     if site := request.header(b"sec-fetch-site"):
         is_own = site in ("same-origin", "none")
+    elif not origin:
+        return
     else:  # browsers send that header only over HTTPS and to localhost
         hosts = {request.header(name).lower() for name in (b"host", b"x-forwarded-host")} - {""}
-        is_own = not origin or origin.partition("://")[2] in hosts
+        is_own = origin.partition("://")[2] in hosts
     if not is_own and not any(
         name.lower() == "access-control-allow-origin" and value.lower() in ("*", origin)
         for name, value in response_headers.items()

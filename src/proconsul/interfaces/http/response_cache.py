@@ -19,13 +19,15 @@ import re
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine, Hashable, Mapping, Sized
-from typing import Any
+from contextlib import nullcontext
+from typing import Any, cast
 from weakref import WeakValueDictionary
 
 from msgspec import Struct
 
 from proconsul.agent.agent import Agent
 from proconsul.interfaces.http.responses import contact_head, without_contact
+from proconsul.interfaces.http.revalidation import Exchange, RevalidatedResponses
 from proconsul.net.http import Request, RequestHandler, Response
 from proconsul.net.http.batching import REQUEST_BYTES_MAX
 from proconsul.rpc.dependencies import Dependencies, Validator, collecting
@@ -93,6 +95,8 @@ class ResponseCache:
         self._handler, self._default_token = handler, default_token
         self._contact_if_unchanged = agent.contact_if_unchanged
         self._counts_calls = agent.counts_calls
+        self._reader = agent.reader
+        self._revalidated = RevalidatedResponses(agent.reader, default_token)
         self._entries: OrderedDict[bytes, _Entry] = OrderedDict()
         """Responses by request. The one that was not used for the longest time is first."""
         self._families: WeakValueDictionary[Hashable, _Family] = WeakValueDictionary()
@@ -106,6 +110,10 @@ class ResponseCache:
     def may_share(self, data: bytes) -> bool:
         """Returns True if one evaluation may answer all such requests that have arrived before it."""
         return not self._counts_calls() and _SHARED.match(data) is not None
+
+    def revalidate(self, data: bytes, count: int, done: Callable[[object], None]) -> bool:
+        """Returns True if `done` will get the confirmed response, or else the RPC's new result."""
+        return not self._counts_calls() and self._revalidated.revalidate(data, count, done)
 
     def may_wait_together(self, data: bytes) -> bool:
         """Returns True for a blocking query whose evaluation may answer all that have arrived before it."""
@@ -147,11 +155,16 @@ class ResponseCache:
         data = request.received
         if request.method != "GET" or not request.keep_alive:
             return self._handler(request)
-        if not self._came_before(data) and not request.copies:
+        if not self._came_before(data) and not request.copies and not request.prefetched:
             return self._handler(request)
         started, default_token = time.perf_counter(), self._default_token()
-        with collecting() as dependencies, record_metrics() as counted:
+        exchange = cast("Exchange | None", request.prefetched) or Exchange(self._reader)
+        offered = exchange if self.may_share(data) else nullcontext()
+        with offered, collecting() as dependencies, record_metrics() as counted:
             result = self._handler(request)
+        if exchange.is_used and not isinstance(result, Response):
+            family = _Family(dependencies, counted, default_token)
+            return self._store_tagged(request, family, exchange, result, started)
         if not dependencies.are_complete and not request.copies:
             return result
         family = _Family(dependencies, counted, default_token)
@@ -178,6 +191,25 @@ class ResponseCache:
             and not family.dependencies.request.max_stale_duration_ns
         ):
             self._store(request.received, family, result)
+        return result
+
+    async def _store_tagged(
+        self,
+        request: Request,
+        family: _Family,
+        exchange: Exchange,
+        coming: Coroutine[Any, Any, Response],
+        started: float,
+    ) -> Response:
+        """Waits for a response that has to be revalidated before it is given again."""
+        with record_metrics(family.counted):
+            result = await coming
+        _count_copies(request, family.counted, started)
+        if exchange.read is not None and result.status in _STORED:
+            counted = family.counted.only(_OF_REQUESTS)
+            self._revalidated.store(
+                request.received, exchange.read, result, family.default_token, counted
+            )
         return result
 
     def _came_before(self, data: bytes) -> bool:

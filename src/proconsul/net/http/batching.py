@@ -10,7 +10,8 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter, deque
-from collections.abc import Iterable, Mapping, Sized
+from collections.abc import Callable, Iterable, Mapping, Sized
+from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 from proconsul.net.http.message import Response
@@ -35,6 +36,13 @@ class BatchPolicy(Protocol):
 
     def lookup(self, requests: Mapping[bytes, Sized], /) -> Mapping[bytes, Response]:
         """Returns the responses that are known. Each request comes with the connections that have sent it."""
+        ...
+
+    def revalidate(self, data: bytes, count: int, done: Callable[[object], None], /) -> bool:
+        """Returns True if it has a response for these `count` requests that has to be confirmed first.
+
+        `done` is then called once, now or later: with the `Response`, or with `Request.prefetched`.
+        """
         ...
 
     def may_share(self, data: bytes, /) -> bool:
@@ -87,6 +95,12 @@ class GetBatcher:
         if not self._is_scheduled:
             self._schedule()
 
+    def _revalidated(self, connections: list[HttpConnection], outcome: object) -> None:
+        if isinstance(outcome, Response):
+            self.respond(connections, outcome)
+        elif remaining := [connection for connection in connections if connection.is_open]:
+            remaining[0].parse_batched(remaining[1:], outcome)
+
     def _schedule(self) -> None:
         self._is_scheduled = True
         self._loop.call_soon(self._work)
@@ -99,6 +113,10 @@ class GetBatcher:
             for data, connections in batched.items():
                 if (response := known.get(data)) is not None:
                     self.respond(connections, response)
+                elif self._policy.revalidate(
+                    data, len(connections), partial(self._revalidated, connections)
+                ):
+                    continue
                 elif len(connections) > 1 and self._policy.may_share(data):
                     connections[0].parse_batched(connections[1:])
                 elif self._policy.may_wait_together(data):

@@ -23,8 +23,8 @@ class Request:
     """
 
     __slots__ = (
-        "body", "content_length", "copies", "headers", "keep_alive", "method", "peer", "received",
-        "spool", "target",
+        "body", "content_length", "copies", "headers", "keep_alive", "method", "peer", "prefetched",
+        "received", "spool", "target",
     )  # fmt: skip
 
     def __init__(self, method: str, target: bytes, peer: tuple[str, int]) -> None:
@@ -42,6 +42,8 @@ class Request:
         self.keep_alive = True
         self.received = b""
         """The bytes of the request if they arrived whole and alone; otherwise empty."""
+        self.prefetched: object = None
+        """What `BatchPolicy.revalidate` has fetched for this request and its copies."""
         self.copies = 0
         """How many equal requests on other connections get the response to this one."""
 

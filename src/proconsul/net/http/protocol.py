@@ -58,6 +58,7 @@ class HttpConnection(asyncio.Protocol):
         "_outgoing",
         "_paused_reading",
         "_phase",
+        "_prefetched",
         "_responder",
         "_server",
         "_task",
@@ -82,6 +83,8 @@ class HttpConnection(asyncio.Protocol):
         self._task: asyncio.Task[Response] | None = None
         self._batched = b""
         """The request that waits in `GetBatcher`, or for the response to an equal one."""
+        self._prefetched: object = None
+        """For the batched request, until it is parsed."""
         self._waiters: dict[HttpConnection, None] = {}
         """Connections that wait for the response in progress, too."""
         self._responder: HttpConnection | None = None
@@ -205,13 +208,14 @@ class HttpConnection(asyncio.Protocol):
             outgoing.transport.write(encoded)
 
     def parse_batched(
-        self, waiters: Sequence[HttpConnection] = ()
+        self, waiters: Sequence[HttpConnection] = (), prefetched: object = None
     ) -> asyncio.Task[Response] | None:
         """Answers the batched request in the ordinary way, and if possible that of `waiters` with it.
 
         Returns the task that waits for the response, if there is one.
         """
         data, self._batched, self._responder = self._batched, b"", None
+        self._prefetched = prefetched
         for waiter in waiters:
             if waiter.is_open:
                 self._waiters[waiter] = None
@@ -265,8 +269,10 @@ class HttpConnection(asyncio.Protocol):
         is_whole = end == len(data) and len(incoming.requests) == 1 and incoming.phase is IDLE
         if is_alone and is_whole and (request := incoming.requests[0]).keep_alive:
             request.received, request.copies = data, len(self._waiters)
+            request.prefetched = self._prefetched
         else:
             self._release_waiters()
+        self._prefetched = None
         self._proceed()
         if self._chunks or self._counted:
             self._count()

@@ -134,7 +134,7 @@ class SessionCore:
         now: float,
         windows: ByteBudget[object] | None = None,
     ) -> None:
-        """With `windows`, the windows of the streams that we open may grow, and are charged to it."""
+        """With `windows`, the windows of streams that we open or accept may grow, and are charged to it."""
         self.config, self._windows = config, windows
         self._frame_bytes_max = config.window if windows is None else WINDOW_BYTES_MAX
         self.heard_at = self.data_at = now
@@ -185,10 +185,8 @@ class SessionCore:
         if not self.can_open:
             raise SessionClosedError("too many streams wait for the peer")
         stream_id, self._next_id = self._next_id, self._next_id + 2
-        stream = _Stream(receive_window=self.config.window)
-        if self._windows is not None:
-            stream.rate = ReadRate()
-        self._streams[stream_id] = stream
+        rate = None if self._windows is None else ReadRate()
+        self._streams[stream_id] = _Stream(receive_window=self.config.window, rate=rate)
         self._unacknowledged += 1
         self._frame(wire.WINDOW_UPDATE, wire.SYN, stream_id, self._extra_window())
         return stream_id
@@ -198,6 +196,7 @@ class SessionCore:
         stream = self._streams.get(stream_id)
         if stream is not None and not stream.acknowledged:
             stream.acknowledged = True
+            stream.rate = None if self._windows is None else ReadRate()
             self._offered -= 1
             self._frame(wire.WINDOW_UPDATE, wire.ACK, stream_id, self._extra_window())
 
@@ -324,11 +323,6 @@ class SessionCore:
     @property
     def has_output(self) -> bool:
         return bool(self._out)
-
-    @property
-    def output_chunks(self) -> int:
-        """The number of headers and bodies that `take_output` would return."""
-        return len(self._out)
 
     def take_output(self) -> bytes:
         """Returns the bytes to write to the connection."""

@@ -28,7 +28,6 @@ from proconsul.rpc.yamux.core import (
     YamuxEvent,
 )
 from proconsul.rpc.yamux.stream import YamuxStream
-from proconsul.runtime.batch_window import BatchWindow
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scheduler import running_scheduler
 from proconsul.util.address import host_port
@@ -43,8 +42,6 @@ DATA_BACKLOG_BYTES, SHORT_DATA_BYTES = 1024 * 1024, 4096
 """While this much waits for the connection, streams hold their data back. The windows of a few dozen streams
 would otherwise exceed `CONTROL_BACKLOG_BYTES`. Writes of up to `SHORT_DATA_BYTES` wait only at
 twice that backlog."""
-CORKED_S, CORKED_MAX = 0.01, 16
-"""Corked messages wait at most `CORKED_S`, and are sent as soon as there are `CORKED_MAX` of them."""
 
 
 class Budget(NamedTuple):
@@ -91,9 +88,7 @@ class YamuxSession:
         self._heard = WaiterSet()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
-        self._flush_scheduled = self._is_corked = False
-        self._corked = BatchWindow(CORKED_S, self._loop.time)
-        """Counts the corked messages since the last flush. It is valid only while `_is_corked` is True."""
+        self._flush_scheduled = False
         self._queued = 0
         """The bytes that waited for the connection at the last flush, and the data that were sent since."""
         self._held_back: dict[int, None] = {}
@@ -176,13 +171,11 @@ class YamuxSession:
     # -- Receiver, called by the stream below
 
     def data_received(self, data: bytes) -> None:
-        corked_chunks = self.core.output_chunks if self._is_corked else 0
         events = self.core.receive(data, self._loop.time())
         self._heard.wake()
         if events:
             self._handle(events)
-        if self.core.output_chunks > corked_chunks:
-            self.flush()
+        self.flush()
         if self.core.behind and not self._catching_up:
             self._catching_up = True
             self._apply_backpressure()
@@ -215,7 +208,6 @@ class YamuxSession:
 
     def flush(self) -> None:
         """Writes the bytes that the core has produced."""
-        self._is_corked = False
         if not self.core.has_output:
             return
         try:
@@ -233,19 +225,9 @@ class YamuxSession:
 
     def flush_soon(self) -> None:
         """Flushes at the end of this loop iteration, together with what is written until then."""
-        self._is_corked = False
         if not self._flush_scheduled:
             self._flush_scheduled = True
             self._loop.call_soon(self._flush_now)
-
-    def flush_after_burst(self) -> None:
-        """Flushes when the current burst of messages ends. Any earlier flush sends them, too."""
-        if self._is_corked:
-            self._corked.count += 1
-        elif not self._flush_scheduled:
-            self.flush_soon()
-            self._is_corked = True
-            self._corked.begin()
 
     def account(self, unfinished: int, busy: int) -> None:
         """Adds to the bytes that a stream keeps. Negative numbers mean that it keeps less."""
@@ -318,11 +300,8 @@ class YamuxSession:
                 self.lower.resume_reading()
 
     def _flush_now(self) -> None:
-        if self._is_corked and self._corked.count < CORKED_MAX and self._corked.continues():
-            self._loop.call_soon(self._flush_now)
-        else:
-            self._flush_scheduled = False
-            self.flush()
+        self._flush_scheduled = False
+        self.flush()
 
     def _handle(self, events: list[YamuxEvent]) -> None:
         streams = self._streams

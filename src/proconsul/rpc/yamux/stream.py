@@ -6,8 +6,7 @@ from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
 from proconsul.net.buffer import ReceiveBuffer, StreamError, WaiterSet, copy_error
-from proconsul.net.stream import PeerInfo, PushStream, Receiver
-from proconsul.rpc.methods import WRITES
+from proconsul.net.stream import PeerInfo, Receiver
 from proconsul.rpc.yamux.core import SessionClosedError
 
 if TYPE_CHECKING:
@@ -138,8 +137,8 @@ class YamuxStream:
     async def read_unhandled(self, handle: Callable[[bytes], bool], limit: int) -> bytes:
         return await self._buffer.read_unhandled(handle, limit)
 
-    def write_nowait(self, data: bytes, *, corked: bool = False) -> None:
-        """Queues `data`. If `corked` is True, it may wait for data of other streams, as with `TCP_CORK`."""
+    def write_nowait(self, data: bytes, *, flush: bool = False) -> None:
+        """Queues `data`. It leaves at the end of the loop iteration, or immediately with `flush`."""
         self._check()
         if not data:
             return
@@ -152,10 +151,15 @@ class YamuxStream:
             raise StreamError(str(error)) from error
         if sent < len(data):
             self._backlog.append(memoryview(data)[sent:])
-        elif corked:
-            self._session.flush_after_burst()
-            return
-        self._session.flush_soon()
+        if flush:
+            self._session.flush()
+        else:
+            self._session.flush_soon()
+
+    @property
+    def queued_writes(self) -> int:
+        """The number of writes that wait for the peer's window."""
+        return len(self._backlog)
 
     @property
     def write_paused(self) -> bool:
@@ -219,14 +223,3 @@ class YamuxStream:
             self._session.account(-count, 0)
         if self._session.core.consumed(self.stream_id, count):
             self._session.flush_soon()
-
-
-def write_message(stream: PushStream, method: str, message: bytes) -> None:
-    """Writes a request for `method`, or its response. Raises `StreamError`.
-
-    Requests and responses of `WRITES` are corked, so that they travel in groups. Other calls never wait.
-    """
-    if method in WRITES and isinstance(stream, YamuxStream):
-        stream.write_nowait(message, corked=True)
-    else:
-        stream.write_nowait(message)

@@ -1,0 +1,98 @@
+"""Lets a busy client send calls for the leader straight to it, which saves a follower the forwarding.
+
+This is only a route: a server that does not lead any more forwards or refuses a call as usual. Quiet clients
+stay with the router's server, so that the leader does not need a connection for every agent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from contextlib import suppress
+
+from proconsul.cluster.router import Router
+from proconsul.cluster.server_meta import ServerMeta
+from proconsul.domain.base import decode, encode
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.rpc import methods
+from proconsul.rpc.cross_dc import CALL_S
+from proconsul.rpc.pool import ConnectionPool
+from proconsul.util.address import host_port
+from proconsul.util.errors import ProconsulError
+
+BUSY_CALLS, BUSY_S = 100, 2.0
+"""A client is busy if it makes this many calls for the leader within this time."""
+CHECK_S, PING_S = 0.5, 1.0
+"""How often a busy client asks who leads, and how long a server has to respond."""
+
+
+class LeaderRoute:
+    """The leader of the local datacenter, while this client is busy."""
+
+    def __init__(self, datacenter: str, router: Router, pool: ConnectionPool) -> None:
+        self._datacenter, self._router, self._pool = datacenter, router, pool
+        self._leader: ServerMeta | None = None
+        self._used: ServerMeta | None = None
+        """The last value of `_leader` other than None. Calls may still wait for that server."""
+        self._calls = self._failed_checks = 0
+        self._counting_since = self._busy_at = -math.inf
+        self._became_busy = asyncio.Event()
+
+    def choose(self, now: float) -> ServerMeta | None:
+        """Counts a call for the leader. Returns the leader, or None if the router should choose."""
+        if now - self._counting_since > BUSY_S:
+            self._calls, self._counting_since = 0, now
+        self._calls += 1
+        if self._calls == BUSY_CALLS:
+            self._busy_at = now
+            self._became_busy.set()
+        return self._leader if now - self._busy_at < 2 * BUSY_S else None
+
+    def failed(self, server: ServerMeta) -> None:
+        """Avoids this server until it is confirmed again."""
+        if self._leader is not None and self._leader.name == server.name:
+            self._leader = None
+
+    async def run(self) -> None:
+        """Follows the leadership for as long as a direct call may be in flight. Never returns."""
+        clock = asyncio.get_running_loop().time
+        while await self._became_busy.wait():
+            while clock() < self._busy_at + 2 * BUSY_S + CALL_S:
+                await self._check()
+                await asyncio.sleep(CHECK_S)
+            self._became_busy.clear()
+            self._leader = self._used = None
+
+    async def _check(self) -> None:
+        named, used = await self._ask(), self._used
+        if named == self._leader:
+            return
+        self._leader = None
+        if named is None:
+            return
+        if named.is_proconsul and await self._responds(named):
+            self._leader = self._used = named
+        if used is not None and used.name != named.name and not await self._responds(used):
+            # A follower would also give up its calls to a former leader, long before their deadline.
+            self._router.failed(used)
+            self._pool.abort(used.destination)
+
+    async def _ask(self) -> ServerMeta | None:
+        """Returns the leader that another server names, since a hung leader cannot name its successor."""
+        servers = self._router.servers(self._datacenter)
+        others = [server for server in servers if server != self._used]
+        if not others or not any(server.is_proconsul for server in servers):
+            return None
+        to, address = others[self._failed_checks % len(others)].destination, ""
+        body = encode(DCSpecificRequest(datacenter=self._datacenter))
+        deadline = asyncio.get_running_loop().time() + PING_S
+        with suppress(ProconsulError):
+            address = decode(
+                await self._pool.rpc(to, methods.STATUS_LEADER.name, body, deadline), str
+            )
+        self._failed_checks += not address
+        return next((server for server in servers if host_port(server.address) == address), None)
+
+    async def _responds(self, server: ServerMeta) -> bool:
+        deadline = asyncio.get_running_loop().time() + PING_S
+        return await self._pool.is_responsive(server.destination, deadline)

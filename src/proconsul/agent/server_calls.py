@@ -1,0 +1,175 @@
+"""Sends the calls of a client agent to the servers of its datacenter.
+
+The router chooses the server. A server that fails goes to the end of the router's list
+(agent/consul/client.go, agent/router/manager.go).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Callable
+from functools import partial
+from typing import Any, cast
+
+from proconsul.agent.call_limit import CallLimit
+from proconsul.agent.config import ClientConfig
+from proconsul.agent.leader_route import LeaderRoute
+from proconsul.cluster.router import Router
+from proconsul.cluster.server_meta import ServerMeta
+from proconsul.domain import errors
+from proconsul.domain.base import decode, encode
+from proconsul.rpc.admission import decode_response
+from proconsul.rpc.caller import with_options
+from proconsul.rpc.cross_dc import CALL_S, deadline_of
+from proconsul.rpc.etag import Revalidated, TaggedRead, etag_of, report
+from proconsul.rpc.outcome import error_for_caller, may_repeat
+from proconsul.rpc.pool import ConnectionPool, Finish
+from proconsul.rpc.table import Method, QueryT, RequestT, ResponseT, Routing
+from proconsul.runtime.clients import BusyError
+from proconsul.runtime.scheduler import throttle
+from proconsul.runtime.scope import TaskScope
+from proconsul.telemetry.metrics import Metrics
+from proconsul.util.address import host_port
+from proconsul.util.errors import ProconsulError, RemoteError
+from proconsul.util.throttle import LogDeduplicator
+
+log = logging.getLogger("proconsul.client")
+
+
+class ServerCalls:
+    """Tries servers for as long as `rpc_hold_timeout`. Implements `rpc.etag.ConditionalReader`."""
+
+    def __init__(
+        self,
+        config: ClientConfig,
+        router: Router,
+        pool: ConnectionPool,
+        metrics: Metrics,
+        limit: CallLimit,
+        scope: TaskScope,
+    ) -> None:
+        self._datacenter, self._hold_s = config.identity.datacenter, config.rpc_hold_s
+        self._router, self._pool, self._scope = router, pool, scope
+        self._metrics, self._limit = metrics, limit
+        self._clock = asyncio.get_running_loop().time
+        self._failures, self._rng = LogDeduplicator(), random.SystemRandom()
+        self.leader = LeaderRoute(self._datacenter, router, pool)
+        self.servers_changed = asyncio.Event()
+        """Set it when a server appears."""
+
+    async def call(self, method: Method[RequestT, ResponseT], request: RequestT) -> ResponseT:
+        """Returns the response of a server. Raises `ProconsulError`."""
+        self._admit()
+        if not method.is_read:
+            self._router.check_write(self._datacenter, request)
+        response = await self._send(method, request, encode(request), self._clock())
+        return await decode_response(method, response)
+
+    async def fetch(
+        self, method: Method[QueryT, ResponseT], request: QueryT, body: bytes
+    ) -> tuple[ResponseT, bytes]:
+        self._admit()
+        response = await self._send(method, request, body, self._clock())
+        return await decode_response(method, response), etag_of(method.name, body, [response])
+
+    def revalidate(self, read: TaggedRead, done: Callable[[Revalidated], None]) -> None:
+        self._metrics.incr("consul.client.rpc", 1)
+        now = self._clock()
+        server = self._choose(now, for_leader=read.datacenter == self._datacenter)
+        received = partial(self._received, read, done, now, server)
+        if server is None or not self._pool.start(server.destination, read, now + CALL_S, received):
+            received(None)
+
+    def _received(
+        self,
+        read: TaggedRead,
+        done: Callable[[Revalidated], None],
+        began: float,
+        server: ServerMeta | None,
+        outcome: bytes | Finish | None,
+    ) -> None:
+        """Passes on a short response. Only long responses, errors and calls to Consul need a task."""
+        if isinstance(outcome, bytes):
+            done(outcome)
+        elif self._scope.closed:
+            done(None)
+        else:
+            request = decode(read.body, cast("type[Any]", read.method.request))
+            first = (server, outcome) if server and outcome else None
+            send = partial(self._send, read.method, request, read.body, began, first)
+            _ = self._scope.spawn("revalidate", throttle(report(send, done)))
+
+    def _admit(self) -> None:
+        self._metrics.incr("consul.client.rpc", 1)
+        self._limit.admit()
+
+    def _choose(self, now: float, *, for_leader: bool) -> ServerMeta | None:
+        leader = self.leader.choose(now) if for_leader else None
+        return leader or self._router.find_route(self._datacenter)
+
+    async def _send(
+        self,
+        method: Method,
+        request: Any,
+        body: bytes,
+        began: float,
+        first: tuple[ServerMeta, Finish] | None = None,
+    ) -> bytes:
+        """Returns the encoded response. `first` is an attempt that has been started already."""
+        deadline, blocks = deadline_of(request, began), getattr(request, "min_query_index", 0)
+        for_leader = (
+            method.route is Routing.LEADER
+            and not (blocks or getattr(request, "allow_stale", False))
+            and getattr(request, method.datacenter_field) in ("", self._datacenter)
+        )
+        server, finish = first or (self._choose(began, for_leader=for_leader), None)
+        while True:
+            failure: ProconsulError | None = None
+            if server is not None:
+                try:
+                    if finish is not None:
+                        return await finish()
+                    return await self._pool.rpc(server.destination, method.name, body, deadline)
+                except BusyError:  # this agent is busy, and the server is not to blame
+                    raise
+                except ProconsulError as error:
+                    failure = error
+                    repeat = may_repeat(method, error)
+                    if repeat or not isinstance(error, RemoteError):
+                        # A server that answers but knows no leader may be cut off from the others.
+                        self.failed(server, method, error)
+                    if not repeat:
+                        if (failure := error_for_caller(method, error)) is error:
+                            raise
+                        raise failure from error
+            if self._clock() >= began + self._hold_s:
+                raise failure or errors.NoServersError()
+            if blocks:
+                body = encode(with_options(request, min_query_index=0))
+            await self._pause(server is not None)
+            server, finish = self._router.find_route(self._datacenter), None
+
+    def failed(self, server: ServerMeta, method: Method, error: ProconsulError) -> None:
+        """Logs a failed call, and prefers other servers from now on."""
+        where = host_port(server.address)
+        is_new = self._failures.should_log(f"{where} {error}", self._clock())
+        log.log(
+            logging.ERROR if is_new else logging.DEBUG,
+            "RPC failed to server: method=%s server=%s error=%s",
+            method, where, error,
+        )  # fmt: skip
+        self._router.failed(server)
+        self.leader.failed(server)
+
+    async def _pause(self, had_server: bool) -> None:
+        step = self._hold_s / 16
+        self.servers_changed.clear()
+        try:
+            async with asyncio.timeout(self._rng.uniform(step / 8, step)):
+                if had_server:
+                    await asyncio.sleep(step)
+                await self.servers_changed.wait()
+        except TimeoutError:
+            return

@@ -1,0 +1,187 @@
+"""The caller's side of a batch stream. It needs no task, and one timer serves the deadlines of all calls."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable
+from contextvars import Context
+from functools import partial
+from typing import TypeAlias
+
+from msgspec import Struct
+
+from proconsul.net.buffer import StreamError
+from proconsul.rpc.batch.outbox import Outbox
+from proconsul.rpc.errors import TransportError
+from proconsul.rpc.etag import ConditionalBody
+from proconsul.rpc.methods import WRITES
+from proconsul.rpc.yamux.stream import YamuxStream
+from proconsul.util.errors import RemoteError, WireError
+from proconsul.wire.batch import CALLS_MAX, REQUEST_BYTES_MAX, BatchCall, BatchReply, reply_decoder
+
+UNANSWERED_BYTES_MAX = 96 << 10
+"""Unanswered requests stay below half of a yamux window. The cancellation of a write therefore reaches a
+paused server, which would otherwise carry out the write long after its caller has given up."""
+
+Outcome: TypeAlias = bytes | YamuxStream | Exception
+"""The body of a response, the stream that carries a long one, or the error. The receiver closes a stream."""
+
+
+class _Pending(Struct):
+    method: str
+    size: int
+    deadline: float
+    done: Callable[[Outcome], None] | None
+    """None once the caller has an outcome or has left. The call still counts until its final reply."""
+
+
+class BatchClient:
+    """Makes calls on a stream whose server has accepted `wire.batch.OFFER`."""
+
+    def __init__(self, stream: YamuxStream) -> None:
+        self._stream, self._loop = stream, asyncio.get_running_loop()
+        self._outbox, self._decoder = Outbox(self._write), reply_decoder()
+        self._pending: dict[int, _Pending] = {}
+        self._pushed: dict[int, YamuxStream] = {}
+        """Streams that the server has opened, until a reply names them."""
+        self._number = self._bytes = 0
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = math.inf
+        self.closed = False
+        stream.attach(self)
+
+    def accepts(self, body: bytes) -> bool:
+        """Returns True if `send` may be called with this request."""
+        return (
+            len(body) <= REQUEST_BYTES_MAX
+            and len(self._pending) < CALLS_MAX
+            and self._bytes < UNANSWERED_BYTES_MAX
+            and not self.closed
+            and self._stream.session.usable
+        )
+
+    def send(
+        self,
+        method: str,
+        body: bytes,
+        etag: bytes,
+        deadline: float,
+        done: Callable[[Outcome], None],
+    ) -> int:
+        """Starts a call, and returns its number. `done` is called once, unless the call is cancelled.
+
+        The errors are `RemoteError`, `TransportError`, and `TimeoutError` at `deadline` (loop's clock).
+        """
+        number = self._number = self._number + 1
+        size = len(body)
+        self._pending[number] = _Pending(method, size, deadline, done)
+        self._bytes += size
+        if deadline < self._timer_at:
+            self._set_timer(deadline)
+        self._outbox.add(BatchCall(number, method, body, etag), size, corked=method in WRITES)
+        return number
+
+    async def call(self, method: str, body: bytes, deadline: float) -> Outcome:
+        """Makes a call and returns its outcome. If the caller is cancelled, so is the server's work."""
+        etag = body.etag if isinstance(body, ConditionalBody) else b""
+        future: asyncio.Future[Outcome] = self._loop.create_future()
+        number = self.send(method, bytes(body), etag, deadline, partial(_settle, future))
+        try:
+            return await future
+        except BaseException:
+            self.cancel(number)
+            if future.done() and not future.cancelled():
+                _settle(future, future.result())
+            raise
+
+    def cancel(self, number: int, error: Exception | None = None) -> None:
+        """Asks the server to stop a call that has no outcome yet. The caller gets `error`, if given."""
+        if (call := self._pending.get(number)) is not None and (done := call.done) is not None:
+            call.done = None
+            self._outbox.add(BatchCall(number))
+            if error is not None:
+                done(error)
+
+    def fail_reads(self) -> None:
+        """Ends all calls except writes with `TransportError`."""
+        for number, call in list(self._pending.items()):
+            if call.method not in WRITES:
+                self.cancel(number, _lost("stream closed"))
+
+    def accept(self, stream: YamuxStream) -> None:
+        """Takes a stream that the server has opened. Raises `StreamError` if no call can need it."""
+        if len(self._pushed) >= len(self._pending):
+            raise StreamError("unexpected stream")
+        self._pushed[stream.stream_id] = stream
+
+    # -- Receiver
+
+    def data_received(self, data: bytes) -> None:
+        try:
+            for reply in self._decoder.feed(data):
+                self._deliver(reply)
+        except WireError as error:
+            self.connection_lost(error)
+        if not self._pending and self._stream.session.core.has_grown(self._stream.stream_id):
+            self.eof_received()  # only closing returns the window to its budget
+
+    def eof_received(self) -> None:
+        self.connection_lost(StreamError("EOF"))
+
+    def connection_lost(self, error: Exception) -> None:
+        self.closed = True
+        self._set_timer(math.inf)
+        for stream in (self._stream, *self._pushed.values()):
+            stream.close_nowait()
+        pending, self._pending, self._pushed = self._pending, {}, {}
+        for call in pending.values():
+            if call.done is not None:
+                call.done(_lost(str(error)))
+
+    # -- inner workings
+
+    def _deliver(self, reply: BatchReply) -> None:
+        call = self._pending.get(reply.number)
+        if call is None or (reply.stream_id and reply.stream_id not in self._pushed):
+            raise WireError("reply to an unknown call")
+        done, call.done = call.done, None
+        if reply.stream_id:
+            (done or YamuxStream.close_nowait)(self._pushed.pop(reply.stream_id))
+            return
+        del self._pending[reply.number]
+        self._bytes -= call.size
+        if done is not None:
+            done(RemoteError(reply.error) if reply.error else reply.body)
+
+    def _write(self, message: bytes) -> None:
+        try:
+            self._stream.write_nowait(message, flush=True)
+        except StreamError as error:
+            self.connection_lost(error)
+
+    def _set_timer(self, when: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._timer_at = None, when
+        if when < math.inf:
+            self._timer = self._loop.call_at(when, self._expire, context=Context())
+
+    def _expire(self) -> None:
+        now = max(self._timer_at, self._loop.time())
+        for number, call in list(self._pending.items()):
+            if call.deadline <= now:
+                self.cancel(number, TimeoutError())
+        waiting = (call.deadline for call in self._pending.values() if call.done is not None)
+        self._set_timer(min(waiting, default=math.inf))
+
+
+def _settle(future: asyncio.Future[Outcome], outcome: Outcome) -> None:
+    if not future.done():
+        future.set_result(outcome)
+    elif isinstance(outcome, YamuxStream):  # the caller has left
+        outcome.close_nowait()
+
+
+def _lost(reason: str) -> TransportError:
+    return TransportError(f"rpc error making call: {reason}", safe_to_retry=False)

@@ -1,0 +1,174 @@
+"""Answers conditional reads on a server, for other agents and for its own HTTP interface.
+
+A read runs in the ordinary way, and its tag is compared afterwards. The dependencies of the response are kept
+under the tag. While they hold, by the rules of ADR 11, the tag is confirmed without running the endpoint.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Awaitable, Callable, Hashable
+from functools import partial
+from typing import Any, cast
+from weakref import WeakValueDictionary
+
+from msgspec import Struct
+
+from proconsul.domain.base import decode
+from proconsul.net.stream import PeerInfo
+from proconsul.rpc import etag as tags
+from proconsul.rpc.admission import decode_response
+from proconsul.rpc.dependencies import Dependencies, collecting
+from proconsul.rpc.etag import NOT_MODIFIED, ConditionalBody, Revalidated, TaggedRead, etag_of
+from proconsul.rpc.forward import Encoded, Forwarder
+from proconsul.rpc.limits import RequestLimits
+from proconsul.rpc.methods import METHODS
+from proconsul.rpc.table import Method, QueryT, ResponseT
+from proconsul.runtime.scheduler import throttle
+from proconsul.runtime.scope import TaskScope
+from proconsul.telemetry.recording import MetricsRecording, record_metrics
+from proconsul.util.errors import ProconsulError
+from proconsul.util.sized_lru import SizedLru
+
+BYTES_MAX, ENTRY_COST_BYTES = 24 << 20, 1024
+"""The memory of all entries, and of one in addition to its request."""
+_CONDITIONAL = frozenset(
+    name
+    for name, method in METHODS.items()
+    if method.is_read and name.startswith(("KVS.", "Health.", "Catalog."))
+)
+"""These reads depend only on the state, the request and the permissions. Tags of other calls are ignored."""
+_OF_READS = ("consul.rpc.", "consul.health.", "consul.catalog.")
+"""The metrics in which a confirmed read counts like any other."""
+
+
+class _Family(Struct, eq=False, weakref=True):
+    """Reads that depend on the same leadership and permissions, and count in the same metrics."""
+
+    dependencies: Dependencies
+    counted: MetricsRecording
+
+
+class _Entry(Struct):
+    family: _Family
+    is_current: Callable[[int | None], bool]
+    index: int | None
+
+
+class ConditionalReads:
+    """Implements `rpc.etag.ConditionalReader`, and serves the calls of batch streams."""
+
+    def __init__(
+        self,
+        forwarder: Forwarder,
+        limits: RequestLimits,
+        consistent_read: Callable[[], Awaitable[None]],
+        scope: TaskScope,
+    ) -> None:
+        """`consistent_read()` returns once a quorum has confirmed that this server leads."""
+        self._forwarder, self._limits = forwarder, limits
+        self._consistent_read, self._scope = consistent_read, scope
+        self._entries = SizedLru[bytes, _Entry](BYTES_MAX)
+        self._families: WeakValueDictionary[Hashable, _Family] = WeakValueDictionary()
+        self._unverified: list[tuple[bytes, _Entry, Callable[[bool], None]]] = []
+        """The `consistent` reads that wait for the next round with the quorum."""
+        self._is_verifying = False
+
+    def confirm(self, etag: bytes, done: Callable[[bool], None]) -> None:
+        """Calls `done` with True if the read would return the response with this tag; False if unknown."""
+        entry = self._entries.get(etag)
+        if entry is None or self._scope.closed:
+            done(False)
+        elif not entry.family.dependencies.request.require_consistent:
+            done(self._check(etag, entry))
+        else:
+            self._unverified.append((etag, entry, done))
+            if not self._is_verifying:
+                self._is_verifying = True
+                _ = self._scope.spawn("verify", self._verify())
+
+    def dispatch(self, name: str, body: bytes, peer: PeerInfo) -> Awaitable[list[bytes]]:
+        """Handles a call from the network. Returns the encoded response in parts, or `[NOT_MODIFIED]`."""
+        if isinstance(body, ConditionalBody) and name in _CONDITIONAL:
+            return self._compare(name, body, peer)
+        return self._forwarder.dispatch(name, bytes(body), peer)
+
+    async def fetch(
+        self, method: Method[QueryT, ResponseT], request: QueryT, body: bytes
+    ) -> tuple[ResponseT, bytes]:
+        with collecting() as dependencies, record_metrics() as counted:
+            response = await self._forwarder.read(method, request, ConditionalBody.of(body, b""))
+        if isinstance(response, Encoded):
+            etag = etag_of(method.name, body, [response.body])
+            return await decode_response(method, response.body), etag
+        etag = os.urandom(tags.ETAG_BYTES)  # a response of our own has no encoding to digest
+        return response, etag if self._keep(etag, body, dependencies, counted) else b""
+
+    def revalidate(self, read: TaggedRead, done: Callable[[Revalidated], None]) -> None:
+        self.confirm(read.etag, partial(self._continue, read, done))
+
+    def _continue(
+        self, read: TaggedRead, done: Callable[[Revalidated], None], is_current: bool
+    ) -> None:
+        if is_current:
+            done(NOT_MODIFIED)
+            return
+        request = decode(read.body, cast("type[Any]", read.method.request))
+        if self._forwarder.can_serve(read.method, request) or self._scope.closed:
+            done(None)
+        else:
+            forward = partial(self._forward, read, request)
+            _ = self._scope.spawn("revalidate", throttle(tags.report(forward, done)))
+
+    async def _forward(self, read: TaggedRead, request: Any) -> bytes | None:
+        body = ConditionalBody.of(read.body, read.etag)
+        response = await self._forwarder.read(read.method, request, body)
+        return response.body if isinstance(response, Encoded) else None
+
+    async def _compare(self, name: str, body: ConditionalBody, peer: PeerInfo) -> list[bytes]:
+        with collecting() as dependencies, record_metrics() as counted:
+            parts = await self._forwarder.dispatch(name, body, peer)
+        if parts == [NOT_MODIFIED] or not (etag := etag_of(name, body, parts)):
+            return parts
+        self._keep(etag, body, dependencies, counted)
+        return [NOT_MODIFIED] if etag == body.etag else parts
+
+    def _keep(
+        self, etag: bytes, body: bytes, dependencies: Dependencies, counted: MetricsRecording
+    ) -> bool:
+        if not dependencies.are_complete or len(body) > tags.REQUEST_BYTES_MAX:
+            return False
+        if dependencies.request.allow_stale:  # the response also tells its age
+            return False
+        counted = counted.only(_OF_READS)
+        key = dependencies.circumstances, dependencies.request.require_consistent, *counted.counters
+        family = self._families.setdefault(key, _Family(dependencies, counted))
+        entry = _Entry(family, dependencies.watch.is_current, dependencies.index)
+        self._entries.put(etag, entry, ENTRY_COST_BYTES + len(body))
+        return True
+
+    def _check(self, etag: bytes, entry: _Entry) -> bool:
+        """Returns True, and counts the read, if all dependencies hold."""
+        if (
+            not self._limits.enabled  # otherwise the forwarder has to admit each call
+            and self._forwarder.still_holds(entry.family.dependencies)
+            and entry.is_current(entry.index)
+        ):
+            entry.family.counted.repeat(0.0)
+            return True
+        self._entries.discard(etag)
+        return False
+
+    async def _verify(self) -> None:
+        """Asks the quorum once for all reads that arrived before the round began."""
+        try:
+            while self._unverified:
+                reads, self._unverified, leads = self._unverified, [], True
+                try:
+                    await self._consistent_read()
+                except ProconsulError:
+                    leads = False
+                for etag, entry, done in reads:
+                    done(leads and self._check(etag, entry))
+        finally:
+            self._is_verifying = False
