@@ -2,7 +2,8 @@
 
 A steady beat of writes of unique keys, which must all be there in the end if they were acknowledged
 and must not be there if they were refused; and clients that write, read (`consistent`) and
-compare-and-set a few registers, whose history has to be linearizable.
+compare-and-set a few registers, whose history has to be linearizable. If the world has client agents,
+half of these operations go through them, and the first is kept so busy that it calls the leader directly.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import itertools
 import json
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 from proconsul.testing.datacenters import waiting
@@ -24,7 +25,7 @@ from proconsul.testing.datacenters.world import World
 from proconsul.testing.linearizability import Operation, OperationKind
 
 BEAT_S = 0.04
-"""Between writes of the beat. They go to the servers in turn, whether earlier ones were answered
+"""Between writes of the beat. They go to the agents in turn, whether earlier ones were answered
 or not."""
 WAIT_TIMEOUT_S = 2.0
 """Then a client gives up, and does not know."""
@@ -45,7 +46,7 @@ class Load:
     def __init__(self, world: World, rng: random.Random) -> None:
         assert isinstance(world.network, NetnsNetwork)
         self.world, self._rng = world, rng
-        self._traffic = Traffic(world.network)
+        self._traffic = Traffic(world.network, keep_alive=True)
         self._number = itertools.count(1)
         self.epoch = 0
         """Part of the registers' names: a new one keeps each history short."""
@@ -62,6 +63,7 @@ class Load:
         """The clients are at work meanwhile."""
         async with asyncio.TaskGroup() as group:
             work = [self._beat(group), *(self._client(f"c{n}") for n in range(CLIENTS))]
+            work += [self._keep_busy(host) for host in self.world.clients()[:1] * 2]
             tasks = [group.create_task(one) for one in work]
             yield
             for task in tasks:
@@ -96,6 +98,13 @@ class Load:
         response = await self.request(host, "GET", "/v1/agent/self")
         return str(json.loads(response.body)["Stats"]["raft"]["term"])
 
+    async def has_revalidated(self, host: Host) -> bool:
+        """Whether the agent has recently given a stored response that a server confirmed."""
+        return (
+            b"consul.http.revalidated"
+            in (await self.request(host, "GET", "/v1/agent/metrics")).body
+        )
+
     def accepts(self, now: float) -> bool:
         """Whether writes have been accepted just now."""
         return bool(self.accepted) and now - max(self.accepted[-CLIENTS:]) < ACCEPTED_S
@@ -124,7 +133,7 @@ class Load:
     # -- clients
 
     async def _beat(self, group: asyncio.TaskGroup) -> None:
-        servers = itertools.cycle(self.world.servers())
+        servers = itertools.cycle([*self.world.servers(), *self.world.clients()])
         while True:
             _ = group.create_task(self._write_once(next(servers)))
             await asyncio.sleep(BEAT_S)
@@ -140,9 +149,17 @@ class Load:
         else:
             self.acknowledged.add(key)
 
+    async def _keep_busy(self, host: Host) -> None:
+        """Also keeps the registers' responses stored, so that the recorded reads are revalidated."""
+        while True:
+            with suppress(OSError, RefusedError):
+                await self._read(host, f"register/{self.epoch}/{self._rng.randrange(2)}")
+            await asyncio.sleep(PAUSE_S / 3)
+
     async def _client(self, name: str) -> None:
         while True:
-            host = self._rng.choice(self.world.servers())
+            servers = self.world.servers()
+            host = self._rng.choice(self._rng.choice((servers, self.world.clients() or servers)))
             value = f"{name}-{next(self._number)}"
             register = f"register/{self.epoch}/{self._rng.randrange(2)}"
             match self._rng.choice(("write", "read", "read", "cas")):

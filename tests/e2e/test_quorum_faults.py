@@ -68,6 +68,7 @@ class Quorum:
 
     def __init__(self, load: Load) -> None:
         self.load, self._faults = load, Faults(load.world)
+        self.has_revalidated = False
         self.gaps: list[tuple[Step, float, float]] = []
         """(what happened, the longest gap until it was healed, and after that)."""
 
@@ -89,6 +90,8 @@ class Quorum:
         await asyncio.sleep(CALM_S)
         await self.load.settled()
         gaps = self.load.longest_gap(start, healing), self.load.longest_gap(healing, clock())
+        for client in self.load.world.clients():
+            self.has_revalidated |= await self.load.has_revalidated(client)
         self.gaps.append((step, *gaps))
 
     def of_leaders(self) -> list[float]:
@@ -127,9 +130,9 @@ async def _run(quorums: Sequence[Quorum], steps: Sequence[Step]) -> None:
 
 
 @pytest.mark.alone
-@pytest.mark.parametrize(("servers", "steps"), [(3, _ONE), (5, _TWO)])
+@pytest.mark.parametrize(("servers", "clients", "steps"), [(3, 2, _ONE), (5, 0, _TWO)])
 def test_nothing_is_lost_and_writes_go_on(
-    worlds: Worlds, servers: int, steps: Sequence[Step]
+    worlds: Worlds, servers: int, clients: int, steps: Sequence[Step]
 ) -> None:
     seed = int(os.environ.get("QUORUM_SEED", "0")) or random.randrange(1, 1 << 32)
     print(f"QUORUM_SEED={seed}")
@@ -137,7 +140,9 @@ def test_nothing_is_lost_and_writes_go_on(
     order = rng.sample(steps, len(steps))
     programs = [Software.PROCONSUL, Software.CONSUL] if QUIET_MACHINE else [Software.PROCONSUL]
     with contextlib.ExitStack() as stack:
-        started = [stack.enter_context(worlds(quorum_spec(servers, kind))) for kind in programs]
+        started = [
+            stack.enter_context(worlds(quorum_spec(servers, kind, clients))) for kind in programs
+        ]
         quorums = [Quorum(Load(world, rng)) for world in started]
         try:
             asyncio.run(_run(quorums, order))
@@ -146,6 +151,7 @@ def test_nothing_is_lost_and_writes_go_on(
                 quorum.show(program.value)
     mine = quorums[0]
     assert_linearizable(mine.load.history)
+    assert mine.has_revalidated or not clients
     worst = max(max(gap, after) for _, gap, after in mine.gaps)
     assert worst <= GAP_S_MAX, f"no write was accepted for {worst:.2f} s"
     if QUIET_MACHINE:

@@ -61,6 +61,7 @@ from proconsul.util import gobase64, goduration
 from proconsul.util.errors import ConfigError, WireError
 from proconsul.util.steps import run_to_completion
 from proconsul.wire import (
+    batch,
     gotime,
     lzw,
     memberlist,
@@ -293,6 +294,21 @@ def _rpc() -> list[Target]:
         Target("RPC requests", _all_of(netrpc.request_decoder), [call, call * 3]),
         Target(
             "RPC responses", _all_of(netrpc.response_decoder), [answer, failed, answer + failed]
+        ),
+        Target(
+            "batched calls",
+            lambda data: batch.call_decoder().feed(data),
+            [
+                batch.encode_batch(
+                    [batch.BatchCall(1, "KVS.Get", b"\x80", b"tag"), batch.BatchCall(1)]
+                )
+                * 2
+            ],
+        ),
+        Target(
+            "batched replies",
+            lambda data: batch.reply_decoder().feed(data),
+            [batch.encode_batch([batch.BatchReply(1, b"\x80", "error", 2)]) * 2],
         ),
         Target("yamux header", lambda d: yamux.decode_header(d.ljust(12, b"\0")), [frames[:12]]),
         Target("yamux server session", _yamux(client=False), [frames, frames * 3], ()),

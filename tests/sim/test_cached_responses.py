@@ -13,19 +13,26 @@ from collections.abc import Callable
 import pytest
 from endpoint_support import registration
 from http_in_memory import HttpInMemory
+from msgspec.structs import replace
 
 from proconsul.domain import catalog as c
 from proconsul.domain import kv
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl.types import ACLLink, ACLPolicy, ACLToken
-from proconsul.domain.base import NIL, raw_bytes
+from proconsul.domain.base import NIL, encode, raw_bytes
 from proconsul.domain.coordinate import Coordinate, CoordinateUpdateRequest
 from proconsul.domain.messages import MessageType
+from proconsul.domain.options import QueryOptions, ServiceSpecificRequest
 from proconsul.domain.session import Session, SessionRequest
 from proconsul.net.http import Response
+from proconsul.net.stream import PeerInfo
+from proconsul.rpc import methods
+from proconsul.rpc.etag import NOT_MODIFIED, ConditionalBody, etag_of
 from proconsul.rpc.limits import Rates
+from proconsul.rpc.table import Method
 from proconsul.runtime import encoder
 from proconsul.state.tables import Tables
+from proconsul.util.errors import ProconsulError
 from proconsul.wire.gotime import encode_time
 
 STEPS = 400
@@ -65,6 +72,14 @@ class World(HttpInMemory):
     def __init__(self, seed: int, *, acls: bool) -> None:
         super().__init__(acls=acls)
         self.rng = random.Random(seed)
+
+    def change(self) -> None:
+        changes: list[Callable[[], None]] = [
+            *[self.write_key] * 5, *[self.write_catalog] * 5, self.write_session, self.move_node,
+            self.write_policy, *[self.write_token] * 3, self.change_leadership, *[self.lag] * 3,
+            self.reload, self.restore,
+        ]  # fmt: skip
+        self.rng.choice(changes)()
 
     def write_key(self) -> None:
         op = self.rng.choice((kv.KV_SET, kv.KV_SET, kv.KV_DELETE, kv.KV_DELETE_TREE, kv.KV_LOCK))
@@ -137,11 +152,13 @@ async def _read(world: World, path: str, token: str) -> int:
     """Reads a few times, and compares each cached response. Returns how many there were."""
     recalled = 0
     for _ in range(3):
-        answer = world.lookup(path, token)
+        verified = world.context.consistent
+        answer = world.lookup(path, token) or await world.revalidate(path, token)
         if answer is None:
             await world.ask(path, token)
             continue
         recalled += 1
+        assert world.context.consistent - verified == ("consistent" in path)
         assert _shown(answer) == _shown(await world.ask(path, token, is_stored=False)), path
     return recalled
 
@@ -155,22 +172,63 @@ def test_every_cached_response_is_the_present_one(
     """Responses with more than `batch_rows` rows are encoded in steps."""
     monkeypatch.setattr(encoder, "SHORT_ROWS", rows_at_once)
     world = World(seed, acls=acls)
-    changes: list[Callable[[], None]] = [
-        *[world.write_key] * 5, *[world.write_catalog] * 5, world.write_session, world.move_node,
-        world.write_policy, *[world.write_token] * 3, world.change_leadership, *[world.lag] * 3,
-        world.reload, world.restore,
-    ]  # fmt: skip
     recalled: Counter[str] = Counter()
 
     async def change_and_read() -> None:
         if acls:
             world.write_policy()
         for _ in range(STEPS):
-            world.rng.choice(changes)()
+            world.change()
             for path in world.rng.sample(PATHS, 8):
                 token = world.rng.choice(("", "t1", "t2")) if acls else ""
                 recalled[path] += await _read(world, path, token)
 
     asyncio.run(change_and_read())
     assert sum(recalled.values()) > STEPS // 2  # without a leader or a known token there are few
-    assert not recalled["/v1/kv/a?consistent"]
+    assert acls or recalled["/v1/kv/a?consistent"]
+
+
+async def _outcome(world: World, method: Method, body: bytes) -> bytes | str:
+    try:
+        return b"".join(await world.reader.dispatch(method.name, body, PeerInfo(("192.0.2.1", 9))))
+    except ProconsulError as error:
+        return str(error)
+
+
+@pytest.mark.parametrize("acls", [False, True])
+def test_not_modified_means_that_the_server_would_send_the_same_bytes(acls: bool) -> None:
+    world, kinds = World(3, acls=acls), Counter[str]()
+    requests: list[tuple[Method, QueryOptions]] = [
+        (methods.KVS_GET, kv.KeyRequest(key="b")),
+        (methods.KVS_GET, kv.KeyRequest(key="a", require_consistent=True)),
+        (methods.KVS_GET, kv.KeyRequest(key="a", allow_stale=True)),
+        (methods.KVS_LIST, kv.KeyRequest(key="")),
+        (methods.HEALTH_SERVICE_NODES, ServiceSpecificRequest(service_name="web")),
+        (methods.CATALOG_SERVICE_NODES, ServiceSpecificRequest(service_name="db")),
+    ]
+    reads = [(m, encode(replace(request, token=t))) for m, request in requests for t in ("", "t1")]
+    known: dict[tuple[Method, bytes], bytes] = {}
+
+    async def compare(method: Method, body: bytes) -> None:
+        etag = etag_of(method.name, body, [known.get((method, body), b"")])
+        confirmed = asyncio.Future[bool]()
+        world.reader.confirm(etag, confirmed.set_result)
+        outcome: bytes | str = NOT_MODIFIED
+        if await confirmed:
+            assert not world.request_limits.enabled
+        else:
+            outcome = await _outcome(world, method, ConditionalBody.of(body, etag))
+        kinds["sent" if outcome else "confirmed" if confirmed.result() else "compared"] += 1
+        assert (outcome or known[method, body]) == await _outcome(world, method, body)
+        if outcome and isinstance(outcome, bytes):
+            known[method, body] = outcome
+
+    async def change_and_read() -> None:
+        world.write_policy()
+        for _ in range(STEPS):
+            world.change()
+            for read in world.rng.sample(reads, 6):
+                await compare(*read)
+
+    asyncio.run(change_and_read())
+    assert min(kinds["sent"], kinds["confirmed"], kinds["compared"]) > 20

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from types import SimpleNamespace
 from typing import Any
@@ -18,9 +19,11 @@ from proconsul.interfaces.http.response_cache import BYTES_MAX, ResponseCache
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Request, Response
+from proconsul.rpc.conditional import ConditionalReads
 from proconsul.rpc.forward import ForwardConfig, Forwarder
 from proconsul.rpc.limits import Rates, RequestLimits
 from proconsul.rpc.table import EndpointTable
+from proconsul.runtime.scope import TaskScope
 from proconsul.server.acl.endpoints import access_control
 from proconsul.server.acl.source import resolver
 from proconsul.server.ca.endpoints import certificate_authority
@@ -62,6 +65,9 @@ class HttpInMemory:
             random.Random(0),
             tokens.watches,
         )
+        self.reader = ConditionalReads(
+            forwarder, self.request_limits, self.context.consistent_read, TaskScope("server")
+        )
         core = self.core = ServerCore.__new__(ServerCore)  # without the server that it would make
         core.limit, core._request_limits = CallLimit(self.metrics), self.request_limits
         core.server = SimpleNamespace(  # type: ignore[assignment]
@@ -71,7 +77,7 @@ class HttpInMemory:
         agent: Any = SimpleNamespace(
             metrics=self.metrics, rpc=core.rpc, try_rpc=core.try_rpc,
             contact_if_unchanged=core.contact_if_unchanged, counts_calls=core.counts_calls,
-            access=SimpleNamespace(has_been_valid=bool),
+            reader=self.reader, access=SimpleNamespace(has_been_valid=bool),
         )  # fmt: skip
         config = HttpApiConfig("dc1", "n1", lambda: self.default_token, acls_enabled=acls)
         self._api = build_api(agent, config)
@@ -123,6 +129,12 @@ class HttpInMemory:
     def lookup(self, path: str, token: str = "") -> Response | None:
         data = self.received(path, token)
         return self.cache.lookup({data: ["a connection"]}).get(data)
+
+    async def revalidate(self, path: str, token: str = "") -> Response | None:
+        outcome = asyncio.Future[object]()
+        if not self.cache.revalidate(self.received(path, token), 1, outcome.set_result):
+            return None
+        return response if isinstance(response := await outcome, Response) else None
 
     async def ask(self, path: str, token: str = "", *, is_stored: bool = True) -> Response:
         """Answers in the ordinary way. With `is_stored`, the answer may be remembered."""

@@ -33,7 +33,7 @@ class LeaderRoute:
         self._datacenter, self._router, self._pool = datacenter, router, pool
         self._leader: ServerMeta | None = None
         self._used: ServerMeta | None = None
-        """The last value of `_leader` other than None. Calls may still wait for that server."""
+        """The last value of `_leader`, until a successor is known. Calls may still wait for that server."""
         self._calls = self._failed_checks = 0
         self._counting_since = self._busy_at = -math.inf
         self._became_busy = asyncio.Event()
@@ -70,9 +70,12 @@ class LeaderRoute:
         self._leader = None
         if named is None:
             return
+        is_replaced = used is not None and used.name != named.name
+        if is_replaced:
+            self._used = None
         if named.is_proconsul and await self._responds(named):
             self._leader = self._used = named
-        if used is not None and used.name != named.name and not await self._responds(used):
+        if used is not None and is_replaced and not await self._responds(used):
             # A follower would also give up its calls to a former leader, long before their deadline.
             self._router.failed(used)
             self._pool.abort(used.destination)

@@ -8,8 +8,8 @@ depends on is part of the request's bytes, or needs a restart to change. Metrics
 like any other.
 
 A response is stored only if it comes from this agent's state or views, without waiting, and from one query.
-Blocking and `consistent` reads never are. A request is stored when it comes for the second time, so that a
-client that sends ever new requests drives out no others.
+Reads that need another server or a quorum are left to `interfaces.http.revalidation`. A request is stored
+when it comes for the second time, so that a client that sends ever new requests drives out no others.
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ class ResponseCache:
         self._contact_if_unchanged = agent.contact_if_unchanged
         self._counts_calls = agent.counts_calls
         self._reader = agent.reader
-        self._revalidated = RevalidatedResponses(agent.reader, default_token)
+        self._revalidated = RevalidatedResponses(agent.reader, default_token, agent.metrics)
         self._entries: OrderedDict[bytes, _Entry] = OrderedDict()
         """Responses by request. The one that was not used for the longest time is first."""
         self._families: WeakValueDictionary[Hashable, _Family] = WeakValueDictionary()

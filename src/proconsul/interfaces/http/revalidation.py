@@ -23,11 +23,12 @@ from proconsul.rpc.admission import decode_response
 from proconsul.rpc.etag import NOT_MODIFIED, ConditionalReader, Revalidated, TaggedRead, etag_of
 from proconsul.rpc.table import Method, QueryT, ResponseT
 from proconsul.runtime.clients import client, set_if_changed
+from proconsul.telemetry.metrics import Metrics
 from proconsul.telemetry.recording import MetricsRecording
 from proconsul.util.errors import ProconsulError
 from proconsul.util.sized_lru import SizedLru
 
-BYTES_MAX, ENTRY_COST_BYTES = 32 << 20, 640
+BYTES_MAX, ENTRY_COST_BYTES = 32 << 20, 1024
 """The memory of all entries, and of one in addition to its messages."""
 BODY_BYTES_MAX = 1 << 20
 IN_FLIGHT_MAX = 1024
@@ -116,8 +117,10 @@ class _Entry(Struct, gc=False):
 class RevalidatedResponses:
     """Responses by the bytes of their requests."""
 
-    def __init__(self, reader: ConditionalReader, default_token: Callable[[], str]) -> None:
-        self._reader, self._default_token = reader, default_token
+    def __init__(
+        self, reader: ConditionalReader, default_token: Callable[[], str], metrics: Metrics
+    ) -> None:
+        self._reader, self._default_token, self._metrics = reader, default_token, metrics
         self._entries = SizedLru[bytes, _Entry](BYTES_MAX)
         self._families: WeakValueDictionary[Hashable, _Family] = WeakValueDictionary()
         self._in_flight = 0
@@ -171,6 +174,7 @@ class RevalidatedResponses:
             and etag_of(read.method.name, read.body, [outcome]) == read.etag
         ):
             entry.family.counted.repeat((time.perf_counter() - started) * 1000, count)
+            self._metrics.incr("consul.http.revalidated", count)
             done(entry.response)
         else:
             self._entries.discard(data)

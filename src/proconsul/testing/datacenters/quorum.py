@@ -37,9 +37,11 @@ class Fault(Enum):
 _DIRECTIONS = {Fault.CUT: ("in", "out"), Fault.CUT_IN: ("in",), Fault.CUT_OUT: ("out",)}
 
 
-def quorum_spec(servers: int, software: Software = Software.PROCONSUL) -> WorldSpec:
-    """Returns one datacenter with this number of servers and without gateways."""
-    return WorldSpec((DatacenterSpec("dc1", servers, 0, software),), log_level="INFO")
+def quorum_spec(
+    servers: int, software: Software = Software.PROCONSUL, clients: int = 0
+) -> WorldSpec:
+    """Returns one datacenter with these numbers of servers and client agents, and without gateways."""
+    return WorldSpec((DatacenterSpec("dc1", servers, 0, software, clients),), log_level="INFO")
 
 
 class Faults:

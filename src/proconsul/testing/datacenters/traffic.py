@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import io
 import socket
+from contextlib import suppress
 from dataclasses import dataclass
 
 from proconsul.testing.datacenters import netns
@@ -34,7 +35,9 @@ class AgentResponse:
 class Traffic:
     """Sends requests from each host to its own agent, each on its own connection."""
 
-    def __init__(self, network: NetnsNetwork, token: str = "") -> None:
+    def __init__(self, network: NetnsNetwork, token: str = "", *, keep_alive: bool = False) -> None:
+        """With `keep_alive`, agents may store responses as usual."""
+        self._close = "" if keep_alive else "Connection: close\r\n"
         self._network = network
         self._token = f"X-Consul-Token: {token}\r\n" if token else ""
 
@@ -56,7 +59,7 @@ class Traffic:
                     await loop.sock_connect(sock, self._network.ports(host).http)
             except OSError as error:
                 raise NotSentError(f"{host.name}: {error or 'timeout'}") from error
-            head = f"{method} {path} HTTP/1.1\r\nHost: agent\r\nConnection: close\r\n"
+            head = f"{method} {path} HTTP/1.1\r\nHost: agent\r\n{self._close}"
             head += f"{self._token}Content-Length: {len(body)}\r\n\r\n"
             async with asyncio.timeout_at(deadline):
                 await loop.sock_sendall(sock, head.encode() + body)
@@ -65,6 +68,9 @@ class Traffic:
                     data += chunk
                     if len(data) > RESPONSE_BYTES_MAX:
                         raise OSError(f"{host.name}: the answer to {path} is too large")
+                    if not self._close:
+                        with suppress(OSError):
+                            return _parse(host, data)
         return _parse(host, data)
 
 

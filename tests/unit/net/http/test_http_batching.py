@@ -38,6 +38,7 @@ def three_clients(
     use_clock(float)
     rules = Mock(
         lookup=lambda _: {},
+        revalidate=lambda *_: False,
         may_share=lambda _: may_share and not blocks,
         may_wait_together=lambda _: blocks,
     )
