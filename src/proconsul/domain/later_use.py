@@ -23,8 +23,20 @@ _LACKING = {
 
 
 def is_portable(request: Any) -> bool:
-    """Returns True if every version has all fields that a write uses."""
-    return not any(later_fields_in(request, Level.CONSUL_1_9))
+    """Returns True if every version has all fields that a write uses.
+
+    This runs for each write at each hop, so it builds no paths.
+    """
+    if isinstance(request, Struct):
+        for field, is_tagged in _fields_not_everywhere(type(request)):
+            item = getattr(request, field.name)
+            if item != field.default and (
+                _is_used(field, item) if is_tagged else not is_portable(item)
+            ):
+                return False
+    elif isinstance(request, (list, tuple, dict)):
+        return all(map(is_portable, request.values() if isinstance(request, dict) else request))
+    return True
 
 
 def unstorable(request: Any, datacenter: str, level: Level = Level.CONSUL_1_8) -> str | None:
@@ -57,7 +69,7 @@ def _used_fields(value: Any, tags: Tag) -> Iterator[str]:
     if isinstance(value, Struct):
         for field, is_tagged in _fields_to_search(type(value), tags):
             item = getattr(value, field.name)
-            if item is field.default:
+            if item == field.default:
                 continue
             if not is_tagged:
                 yield from (f"{field.encode_name}.{path}" for path in _used_fields(item, tags))
@@ -83,6 +95,11 @@ def _is_used(field: Field, value: Any) -> bool:
 def _fields_to_search(struct: type, tags: Tag) -> list[tuple[Field, bool]]:
     fields = declared_fields(struct)
     return [(f, bool(tags & f.tags)) for f in fields if tags & f.tags or _holds_structs(f.type)]
+
+
+@cache
+def _fields_not_everywhere(struct: type) -> list[tuple[Field, bool]]:
+    return _fields_to_search(struct, _LACKING[Level.CONSUL_1_9])
 
 
 def _holds_structs(type_: Any) -> bool:

@@ -11,8 +11,10 @@ import pytest
 from memory_stream import memory_pair
 
 from proconsul.net.stream import PeerInfo, PushStream, StreamError
+from proconsul.rpc.batch.server import BatchStreams
 from proconsul.rpc.dialer import Destination, Purpose
 from proconsul.rpc.errors import TransportError
+from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.rpc.server_session import RpcServerSession
 from proconsul.rpc.yamux.core import SessionCore, YamuxConfig
@@ -28,6 +30,11 @@ SERVER = Destination("dc2", "s1", ("10.0.0.1", 8300))
 ROUND_TRIP_S = 0.16
 
 
+@pytest.fixture(autouse=True, params=[0, 1000], ids=["own streams", "batched"])
+def _batched_s(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("proconsul.rpc.connection.BATCHED_S_MAX", request.param)
+
+
 def now() -> float:
     return asyncio.get_running_loop().time()
 
@@ -36,7 +43,10 @@ class Wan:
     """A pool, and a server that returns as many bytes as it is asked for."""
 
     def __init__(self, scope: TaskScope) -> None:
-        self.scope, self.pool = scope, ConnectionPool(self, Metrics(), is_remote=lambda _: True)
+        self.scope, self.pool = (
+            scope,
+            ConnectionPool(self, Metrics(), batches=True, is_remote=lambda _: True),
+        )
         self.bytes_per_s = 1e9
         self.dials = 0
         self.stalled_until: dict[int, float] = {}
@@ -60,7 +70,11 @@ class Wan:
         return client
 
     def _serve(self, stream: PushStream) -> None:
-        _ = self.scope.spawn("serve", RpcServerSession(stream, self._respond, Metrics()).serve())
+        batches = BatchStreams(
+            self._respond, lambda _, done: done(False), Metrics(), SharedLimits()
+        )
+        session = RpcServerSession(stream, self._respond, Metrics(), serve_batches=batches.serve)
+        _ = self.scope.spawn("serve", session.serve())
 
     async def _respond(self, method: str, body: bytes, _peer: PeerInfo) -> list[bytes]:
         self.served.append(method)
@@ -84,6 +98,7 @@ def on_wan(test: Callable[[Wan], Awaitable[None]]) -> None:
     async def main() -> None:
         async with TaskScope("wan") as scope:
             wan = Wan(scope)
+            await wan.call()
             await wan.call()
             await asyncio.sleep(5)
             wan.served.clear()
