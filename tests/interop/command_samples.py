@@ -55,6 +55,7 @@ _LOGIN = {
     "AuthMethod": "login",
     "Local": True,
 }
+_BINDING_RULE = {"ID": ID, "AuthMethod": "login", "BindType": "role"}
 _LEGACY = {"ID": "antique", "Type": "client", "Rules": _RULES}
 _COORDINATE = {"Node": "izmir", "Coord": {"Vec": [0.5] * 8, "Error": 1.5}}
 _STATE = {
@@ -115,7 +116,7 @@ SETUP = (
     Sample(M.ACL_POLICY_SET, {"Policies": [_POLICY]}),
     Sample(M.ACL_ROLE_SET, {"Roles": [_ROLE]}),
     Sample(M.ACL_AUTH_METHOD_SET, {"AuthMethods": [{"Name": "login", "Type": "jwt"}]}),
-    Sample(M.ACL_BINDING_RULE_SET, {"BindingRules": [{"ID": ID, "AuthMethod": "login"}]}),
+    Sample(M.ACL_BINDING_RULE_SET, {"BindingRules": [_BINDING_RULE]}),
     Sample(M.ACL_TOKEN_SET, {"Tokens": [_LOGIN]}),
     Sample(M.ACL, {"Op": "set", "ACL": _LEGACY}, "ACL.Apply", "PUT /v1/acl/create ACL"),
     Sample(M.FEDERATION_STATE, {"Op": "upsert", "State": _STATE}, "FederationState.Apply"),
@@ -136,6 +137,7 @@ SAMPLES = (
     *(_transaction(Service={"Verb": verb, "Node": "izmir", "Service": SERVICE}) for verb in _CATALOG_VERBS),
     *(_transaction(Check={"Verb": verb, "Check": CHECK}) for verb in _CATALOG_VERBS),
     _transaction(Check={"Verb": "cas", "Check": CHECK | {"CheckID": "first"}}),
+    _transaction(KV={"Verb": "get-or-empty", "DirEnt": _KEY}),
     _transaction(Session={"Verb": "delete", "Session": _SESSION}),
     _transaction(Intention={"Op": "update", "Intention": _INTENTION}),
     Sample(M.SESSION, {"Op": "destroy", "Session": _SESSION}, "Session.Apply"),

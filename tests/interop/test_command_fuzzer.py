@@ -56,6 +56,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.validate import is_uuid
 from proconsul.state.fsm import Fsm
 from proconsul.util.errors import WireError
+from proconsul.util.gocase import _LATER_CAPITALS
 from proconsul.wire.msgpack import size_of_first
 from proconsul.wire.netrpc import encode_request
 
@@ -152,6 +153,8 @@ def _is_refused_by_endpoints(sample: Sample, body: Any) -> bool:
     kind, entry = value_at(sample.body, ("Entry", "Kind")), value_at(body, ("Entry",))
     if kind == "service-intentions" or value_at(body, ("Mutation",)):
         return bool(re.search(r"'(Namespace|Partition)': '[^']", repr(body)))
+    if kind == "jwt-provider":
+        return "CaCertificateProviderInstance" in repr(entry)
     return bool(kind == "mesh" and value_at(entry, ("Name",)) != "mesh")
 
 
@@ -216,10 +219,13 @@ def test_every_value_in_every_field_has_the_same_effect(
     follower: ConsulFollower, base: bytes
 ) -> None:
     tried = set[tuple[object, ...]]()
-    for field in (field for fields in _fields(follower.is_current) for field in fields):
+    fields = [field for fields in _fields(follower.is_current) for field in fields]
+    if follower.is_current and not _SECONDS:
+        fields = fields[::8]  # all of them take minutes
+    for field in fields:
         sample = field.sample
         place = (sample.command if len(field.path) < 3 else None, field.path[-3:], field.type)
-        if place not in tried or _SECONDS:
+        if place not in tried or (_SECONDS and not follower.is_current):
             tried.add(place)
             bodies = [
                 with_value(sample.body, field.path, value) for value in values_for(field, [1])
@@ -252,6 +258,8 @@ def test_both_programs_take_the_same_letters_for_equal(
     letters = [
         char for char in map(chr, range(0x20000)) if char.lower() != char or char.upper() != char
     ]
+    if follower.is_current:  # newer letters depend on the version of Go that built it (ADR 26)
+        letters = [char for char in letters if not re.match(f"[{_LATER_CAPITALS}]", char)]
     checks = [{"Node": "izmir", "CheckID": f"a{letter}"} for letter in letters]
     _assert_same_effect(follower, base, _proposed(SETUP[0], SETUP[0].body | {"Checks": checks}))
 

@@ -16,7 +16,7 @@ from proconsul.domain import connect as ca
 from proconsul.domain.acl import builtin
 from proconsul.domain.acl import requests as acl
 from proconsul.domain.base import GoStruct, decode, is_byte_field, is_nil
-from proconsul.domain.catalog import DeregisterRequest, RegisterRequest
+from proconsul.domain.catalog import DeregisterRequest, RegisterRequest, mesh_name
 from proconsul.domain.config_entries.kinds import (
     DELETE,
     DELETE_CAS,
@@ -123,7 +123,7 @@ def _check_for_consul(request: object) -> None:
             _refuse_nul(node, *(row.check_id for row in (check, *(checks or ())) if row))
             _refuse_peer(request, service, check, *(checks or ()))
             if service is not None:
-                _refuse_nul(service.id, service.service)
+                _refuse_nul(service.id, service.service, mesh_name(service))
         case DeregisterRequest():
             _refuse_peer(request)
         case IntentionRequest(op="delete-all"):
@@ -140,6 +140,8 @@ def _check_for_consul(request: object) -> None:
             op="create" | "update" | "upsert", mutation=IntentionMutation(value=None)
         ):
             raise WireError("the mutation lacks the source that it should write")
+        case ServiceVirtualIP(manual_ips=addresses):
+            _refuse_nul(request.name, *(addresses or ()))
         case ServiceSplitterConfigEntry(splits=splits):
             if any(abs(split.weight) > _FLOAT32_MAX for split in splits or ()):
                 raise WireError("Splits: a Weight is too large")
@@ -179,7 +181,8 @@ def _check_operation(op: TxnOp) -> None:
     if op.node is not None:
         _refuse_nul(op.node.node.node)
     if op.service is not None:
-        _refuse_nul(op.service.service.id, op.service.service.service)
+        service = op.service.service
+        _refuse_nul(service.id, service.service, mesh_name(service))
     if op.check is not None:
         _refuse_nul(op.check.check.check_id)
 

@@ -19,7 +19,7 @@ from proconsul.domain.config_entries.messages import (
     snapshot_record,
 )
 from proconsul.domain.config_entries.opaque import OPAQUE_KINDS, lacking_fields, opaque
-from proconsul.domain.config_entries.service_defaults import default_protocol
+from proconsul.domain.config_entries.proxy_defaults import default_protocol
 from proconsul.domain.intention_mutation import written_over
 from proconsul.domain.messages import MessageType
 from proconsul.domain.unknown_fields import Unknown, decode_whole, encode_whole

@@ -19,19 +19,20 @@ from proconsul.state.table import METADATA, TOKENS
 from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
+from proconsul.util.gocase import go_lower
 
 T = TypeVar("T")
 
 
 def compare_and_set(tx: Transaction, entry: SystemMetadataEntry) -> bool:
     """Writes or deletes a row. Returns False if it has changed since `entry.modify_index`."""
-    existing = METADATA.rows(tx.t).get(entry.key)
+    existing = METADATA.rows(tx.t).get(go_lower(entry.key))
     if not entry.key or entry.modify_index != (existing.modify_index if existing else 0):
         return False
     if entry.value:
         METADATA.put(tx, entry)
     else:
-        METADATA.delete(tx, entry.key)
+        METADATA.delete(tx, go_lower(entry.key))
     return True
 
 
@@ -41,7 +42,7 @@ def apply(tx: Transaction, request: SystemMetadataRequest) -> bool | None:
     if entry.key == SERVER_TOKEN:
         tx.touch(TOKENS.index)
     if request.op == DELETE:
-        METADATA.delete(tx, entry.key)
+        METADATA.delete(tx, go_lower(entry.key))
         return None
     if request.op != UPSERT:
         raise StateError(f"invalid system metadata operation type: {request.op}")
@@ -76,7 +77,7 @@ class MetadataQueries:
 
     def row(self, key: str) -> SystemMetadataEntry:
         """Returns a row. A missing one has an empty value and the index 0."""
-        return METADATA.rows(self._tables()).get(key) or SystemMetadataEntry(key)
+        return METADATA.rows(self._tables()).get(go_lower(key)) or SystemMetadataEntry(key)
 
     def version(self) -> QueryResult[None]:
         """Returns the index and the watch of all records, without decoding any."""

@@ -175,7 +175,7 @@ METADATA = Table(
     SystemMetadataEntry,
     "record",
     "system-metadata",
-    key=lambda entry: entry.key,
+    key=lambda entry: go_lower(entry.key),
 )
 
 TABLES: dict[MessageType, Table[Any]] = {

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from proconsul.domain import kv as domain
 from proconsul.domain.base import NIL
-from proconsul.domain.catalog import HealthCheck, Node, NodeService
+from proconsul.domain.catalog import CONSUL_SERVICE, HealthCheck, Node, NodeService
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.txn import (
     TxnCheckOp,
@@ -29,6 +29,7 @@ from proconsul.state import intentions, kv, sessions
 from proconsul.state.catalog import checks, nodes, services
 from proconsul.state.errors import StateError
 from proconsul.state.sorted_rows import SortedRows
+from proconsul.state.tables import Tables
 from proconsul.state.transaction import Transaction
 from proconsul.util.gocase import go_lower
 
@@ -146,6 +147,8 @@ def _kv(tx: Transaction, op: TxnKVOp) -> Results:
             if row is None:
                 raise StateError(f'key "{key}" doesn\'t exist')
             return [TxnResult(kv=row)]
+        case domain.KV_GET_OR_EMPTY if _knows_get_or_empty(tx.t):
+            return [TxnResult(kv=row or replace(entry, raw_value=NIL))]
         case domain.KV_GET_TREE:
             return [TreeResult(tx.t.kvs.part(key))]
         case domain.KV_CHECK_SESSION:
@@ -169,6 +172,16 @@ def _kv(tx: Transaction, op: TxnKVOp) -> Results:
         case _:
             raise StateError(f'unknown KV verb "{op.verb}"')
     return [TxnResult(kv=replace(row, raw_value=NIL))]
+
+
+def _knows_get_or_empty(t: Tables) -> bool:
+    """Only leaders of Consul write this verb, and 1.8 then fails the transaction.
+
+    Vault uses it, often with the mesh off, so that Consul sets no flag. But later leaders also differ in how
+    they register servers.
+    """
+    servers = (t.services[node][key] for node, key in t.service_names.get(CONSUL_SERVICE, ()))
+    return t.has_current_rules or any("read_replica" in (row.meta or ()) for row in servers)
 
 
 def _expect(row: DirEntry | None, what: str, key: str) -> DirEntry:

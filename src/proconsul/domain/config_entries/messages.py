@@ -36,7 +36,8 @@ from proconsul.domain.config_entries.destination import DestinationConfig
 from proconsul.domain.config_entries.entry import ConfigEntryError
 from proconsul.domain.config_entries.forms import make
 from proconsul.domain.config_entries.opaque import OpaqueEntry, lacking_fields, opaque
-from proconsul.domain.config_entries.service_defaults import default_protocol, protocol_of
+from proconsul.domain.config_entries.proxy_defaults import default_protocol
+from proconsul.domain.config_entries.service_defaults import protocol_of
 from proconsul.domain.decoding import (
     decode_large,
 )
