@@ -143,14 +143,14 @@ _PATHS = f"""
     catalog/service/db?tag=v1 catalog/connect/db catalog/node/ext catalog/node-services/ext
     catalog/service/web-proxy?merge-central-config catalog/gateway-services/exit catalog/gateway-services/door
     health/node/ext health/checks/db health/state/warning health/service/db health/service/db?cached
-    health/service/web?index=1 health/service/db?passing health/connect/db health/ingress/web
+    health/service/web?index=1&wait=1s health/service/db?passing health/connect/db health/ingress/web
     health/service/none health/service/db?dc=none health/service/db?filter=Service.Port==1
     kv/a/b kv/a?recurse kv/?keys kv/none session/list session/info/{UNKNOWN} coordinate/node/ext
     query query/q/execute query/q/explain query/none/execute agent/service/own
     config/proxy-defaults/global config/service-defaults config/service-resolver config/service-router
     config/service-splitter config/ingress-gateway config/terminating-gateway config/service-intentions
     config/mesh/mesh config/jwt-provider config/service-defaults/none config/exported-services
-    config/api-gateway/none config/http-route
+    config/api-gateway/none config/http-route config/service-intentions/web
     discovery-chain/db discovery-chain/shop discovery-chain/moved discovery-chain/api?compile-dc=dc3
     connect/intentions connect/intentions/exact?source=a&destination=b
     connect/intentions/exact?source=c&destination=b connect/intentions/match?by=destination&name=web

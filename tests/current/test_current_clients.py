@@ -32,9 +32,11 @@ KNOWN = (
     rf"(acl/token/{UNKNOWN}|exact\?source=c.*) .status: ours 404, theirs 403",
     # Only names and labels differ.
     r"roots\[0\]\.name|expandedpolicies\[1\]\.(id|name|description)|destination\.partition: only theirs",
-    r"autopilot/state .*\.meta: only theirs",
-    # Consul also draws upstreams that have only config entries.
-    r"service-topology.*\.upstreams: ",
+    r"autopilot/state .*\.meta: only theirs|resolvedbyagent",
+    # Consul also draws the neighbors that follow from discovery chains.
+    r"service-topology.*\.(up|down)streams: ",
+    # Until a server of Consul has appeared, single intentions are not config entries (ADR 14).
+    r"config/service-intentions \.body: ",
     # Consul loses the node's fields when it merges, and changes the stored entry when it resolves it.
     r"merge-central-config .*\.(nodemeta|address|datacenter): only ours",
     r"upstreamconfig\.defaults\.meshgateway: only theirs",
@@ -72,7 +74,6 @@ def respond(agent: AgentProcess, step: Step, token: str) -> dict[str, Any]:
     method, path, body = step
     status, _, text = call(agent, method, f"/v1/{path}", body, token)
     if status != 200 or not text:
-        print(agent.path.parent.name, path, status, text[:150]) if status != 403 else 0
         return {"status": status}
     text = re.sub(
         r"127\.40\.\d+\.\d+|24\d(\.\d+){3}|(\w\w:){19}\w\w",
@@ -87,9 +88,7 @@ def compare(agents: list[AgentProcess], steps: list[Step], token: str = MASTER) 
     for step in steps:
         ours, theirs = (respond(agent, step, token) for agent in agents)
         found += differences(ours, theirs, f"{step[0]} {step[1]} ")
-    found = [line for line in found if not any(re.search(known, line) for known in KNOWN)]
-    print("\n".join("DIFF " + x for x in found))
-    return found
+    return [line for line in found if not any(re.search(known, line) for known in KNOWN)]
 
 
 @pytest.fixture(scope="module", params=PROGRAMS, ids=lambda program: f"client_{program}")

@@ -169,9 +169,7 @@ def _claims(
         return
     upstream, local = collector.collect(wanted), collector.local_instances(name)
     if upstream is not None:
-        chain = upstream.chain
-        in_chain = (*(chain.auto_virtual_ips or ()), *(chain.manual_virtual_ips or ()))
-        for address in implicit.addresses or in_chain:
+        for address in implicit.addresses or upstream.chain.virtual_ips:
             yield _Claim(Dialed(address), name, upstream, is_assigned=True)
         for address in _limited(local.virtual, TAGGED_MAX, name, inputs):
             yield _Claim(_dialed(address), name, upstream)

@@ -134,6 +134,10 @@ class CompiledDiscoveryChain(GoStruct, frozen=True, gc=False):
     auto_virtual_ips: Later[list[str]] = field(default=UNSET, name="AutoVirtualIPs")
     manual_virtual_ips: Later[list[str]] = field(default=UNSET, name="ManualVirtualIPs")
 
+    @property
+    def virtual_ips(self) -> tuple[str, ...]:
+        return (*(self.auto_virtual_ips or ()), *(self.manual_virtual_ips or ()))
+
 
 class DiscoveryChainResponse(QueryMeta, frozen=True, gc=False):
     chain: CompiledDiscoveryChain | None = None
