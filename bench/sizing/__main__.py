@@ -22,12 +22,13 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
+from unittest.mock import patch
 
 import uvloop
 from bench import beside
 from bench.datacenter import secured
 from bench.http_session import session
-from bench.sizing.simulated_client import INSTANCES, SimulatedClient
+from bench.sizing.simulated_client import INSTANCES, SimulatedClient, handshake_step
 from bench.table.quorum import put
 
 from proconsul.cluster.server_meta import parse_server
@@ -134,6 +135,7 @@ async def measure(count: int, seconds: float, directory: Path, process: ExitStac
             task.cancel()
 
 
+@patch("proconsul.net.tls.handshake_step", handshake_step)
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--clients", type=int, nargs="+", default=[100, 1000, 5000])

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import ssl
 import time
 import uuid
 from collections.abc import Callable
@@ -31,6 +32,7 @@ from proconsul.config.model import AgentConfig
 from proconsul.domain.catalog import PASSING, HealthCheck, NodeService, Weights
 from proconsul.domain.coordinate import Coordinate
 from proconsul.domain.options import ServiceSpecificRequest
+from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc.methods import HEALTH_SERVICE_NODES
 from proconsul.runtime.loops import LoopThread
 from proconsul.telemetry.metrics import Metrics
@@ -40,7 +42,18 @@ INSTANCES, WATCHES = 5, 10
 """Of each client. There are as many services as clients."""
 RETRY_S = 5.0
 """How long an application waits after its watch has failed, as Consul's `watch` does."""
-_UNUSED_THREAD, _METRICS, _RNG = cache(LoopThread), Metrics(), random.Random()
+_SHARED = {"LoopThread": cache(LoopThread), "TlsContexts": cache(TlsContexts)}
+"""These are too costly to create for each client."""
+_METRICS, _RNG = Metrics(), random.Random()
+
+
+async def handshake_step(connection: ssl.SSLObject, *_: object) -> ssl.SSLError | None:
+    """Replaces the one of `net.tls_handshake`, whose queue real clients do not share."""
+    try:
+        connection.do_handshake()
+    except ssl.SSLError as error:
+        return error
+    return None
 
 
 class SimulatedClient:
@@ -53,7 +66,7 @@ class SimulatedClient:
         client = replace(
             build.client_config(config), identity=identity, rpc_source=address, data_dir=None
         )
-        with patch("proconsul.agent.client.LoopThread", _UNUSED_THREAD):
+        with patch.multiple("proconsul.agent.client", **_SHARED):
             self._core = ClientCore(client, build.tls_config(config), _METRICS, CallLimit(_METRICS))
         self._settings = AgentSettings(identity, is_server=False, address=address)
         self._tokens, self._state = AgentTokens(), LocalState(name, update_interval_s=0)

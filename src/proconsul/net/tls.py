@@ -25,7 +25,7 @@ from proconsul.net.tls_errors import (
     TlsTimeoutError,
     translate,
 )
-from proconsul.net.tls_handshake import HandshakeInput, handshake_step
+from proconsul.net.tls_handshake import QUEUED_SHARE, HandshakeInput, handshake_step
 from proconsul.util.address import is_resolvable
 
 RECORD_BYTES = 16384
@@ -146,7 +146,7 @@ class TlsStream:
         try:
             self._lower.attach(self)
             async with asyncio.timeout_at(deadline):
-                await self._drive_handshake()
+                await self._drive_handshake(deadline)
         except TimeoutError:
             self.failure = TlsTimeoutError("TLS handshake timed out")
         # In TLS 1.3, the server may also refuse our certificate after the handshake has ended for us.
@@ -297,15 +297,16 @@ class TlsStream:
 
     # -- inner workings
 
-    async def _drive_handshake(self) -> None:
+    async def _drive_handshake(self, deadline: float) -> None:
         """Continues the handshake until it has succeeded or `failure` is set."""
         received = self._handshake_input
         assert received is not None
-        speaks_first = not self._server_side
+        speaks_first, now = not self._server_side, asyncio.get_running_loop().time()
+        begin_by: float | None = now + QUEUED_SHARE * (deadline - now)
         while speaks_first or await received.wait_for_bytes():
-            speaks_first = False
             self._incoming.write(received.take())
-            error = await handshake_step(self._ssl, self._peer.address[0])
+            error = await handshake_step(self._ssl, self._peer.address[0], begin_by)
+            speaks_first, begin_by = False, None
             self._flush()
             if error is None:
                 self._establish(received)

@@ -18,7 +18,9 @@ from proconsul.runtime.scheduler import FairSemaphore
 from proconsul.runtime.workers import WorkerPool
 
 STEPS_MAX, STEPS_OF_HOST_MAX = 8, 2
-"""How many steps may be queued at the thread: in total, and for the connections of one host."""
+"""How many steps of each queue may wait at the thread: in total, and for the connections of one host."""
+QUEUED_SHARE = 0.8
+"""A handshake is dropped if it has not begun after this share of its time, because it could hardly finish."""
 HELD_RECORDS_MAX, HELD_BYTES_MAX = 16, 16 * 1024
 """Reading pauses when this much waits for the next step. It is enough for an ordinary flight of records."""
 
@@ -64,22 +66,33 @@ class HandshakeInput:
         return data
 
 
-_THREADS_BY_LOOP = WeakKeyDictionary[asyncio.AbstractEventLoop, tuple[WorkerPool, FairSemaphore]]()
-"""Each event loop's handshake thread and the slots of its queue. They are created on first use."""
+class _HandshakeThread:
+    """Handshakes that have begun have a queue of their own, so that they finish in a thundering herd."""
+
+    def __init__(self) -> None:
+        self.worker = WorkerPool("handshakes")
+        self.first_steps = FairSemaphore(STEPS_MAX, of_client=STEPS_OF_HOST_MAX)
+        self.later_steps = FairSemaphore(STEPS_MAX, of_client=STEPS_OF_HOST_MAX)
 
 
-async def handshake_step(connection: ssl.SSLObject, host: str) -> ssl.SSLError | None:
+_THREADS_BY_LOOP = WeakKeyDictionary[asyncio.AbstractEventLoop, _HandshakeThread]()
+"""They are created on first use."""
+
+
+async def handshake_step(
+    connection: ssl.SSLObject, host: str, begin_by: float | None = None
+) -> ssl.SSLError | None:
     """Continues a handshake with `host`. Returns None if it is complete, and otherwise OpenSSL's error.
 
-    Do not use `connection` or its BIOs meanwhile, nor after a cancellation.
+    Only the first step has `begin_by`, a time on the loop's clock. It raises `TimeoutError` if it is still
+    queued then. Do not use `connection` or its BIOs meanwhile, nor after a cancellation.
     """
     loop = asyncio.get_running_loop()
-    if loop not in _THREADS_BY_LOOP:
-        slots = FairSemaphore(STEPS_MAX, of_client=STEPS_OF_HOST_MAX)
-        _THREADS_BY_LOOP[loop] = WorkerPool("handshakes"), slots
-    thread, slots = _THREADS_BY_LOOP[loop]
-    async with slots.slot(host):
-        return await thread.run(_step, connection)
+    thread = _THREADS_BY_LOOP.get(loop) or _THREADS_BY_LOOP.setdefault(loop, _HandshakeThread())
+    queue = thread.later_steps if begin_by is None else thread.first_steps
+    async with asyncio.timeout_at(begin_by) as waiting, queue.slot(host):
+        waiting.reschedule(None)
+        return await thread.worker.run(_step, connection)
 
 
 def _step(connection: ssl.SSLObject) -> ssl.SSLError | None:

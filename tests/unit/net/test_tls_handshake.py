@@ -15,6 +15,7 @@ from proconsul.net.tls import client_handshake, server_handshake
 from proconsul.net.tls_handshake import (
     HELD_BYTES_MAX,
     HELD_RECORDS_MAX,
+    STEPS_MAX,
     STEPS_OF_HOST_MAX,
     handshake_step,
 )
@@ -98,3 +99,36 @@ def test_a_host_with_many_handshakes_does_not_keep_another_one_waiting() -> None
 
     asyncio.run(run())
     assert order.index("modest") == STEPS_OF_HOST_MAX
+
+
+class CountedConnection:
+    """Notes itself in `steps` at each step of its handshake."""
+
+    def __init__(self, steps: list[object]) -> None:
+        self.do_handshake = lambda: steps.append(self)
+
+    async def shake_hands(self, begin_by: float) -> None:
+        for limit in (begin_by, None):
+            await handshake_step(cast("ssl.SSLObject", self), str(id(self)), limit)
+
+
+def thundering_herd(size: int, queued_s: float) -> list[object]:
+    steps: list[object] = []
+
+    async def run() -> None:
+        begin_by = asyncio.get_running_loop().time() + queued_s
+        herd = [CountedConnection(steps).shake_hands(begin_by) for _ in range(size)]
+        await asyncio.gather(*herd, return_exceptions=True)
+
+    asyncio.run(run())
+    return steps
+
+
+def test_a_handshake_that_has_begun_does_not_queue_behind_new_ones() -> None:
+    steps = thundering_herd(200, queued_s=TIMEOUT_S)
+    assert len(steps) == 400
+    assert steps.index(steps[0], 1) <= 2 * STEPS_MAX
+
+
+def test_a_handshake_that_was_queued_for_too_long_costs_nothing() -> None:
+    assert len(thundering_herd(200, queued_s=0)) == 2 * STEPS_MAX
