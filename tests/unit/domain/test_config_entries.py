@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 from typing_extensions import override
 
 from proconsul.domain.acl.authorizer import AllowAll
@@ -223,7 +224,7 @@ def test_messages_carry_entries_of_every_kind(raw: dict[str, Any]) -> None:
         ConfigEntryResponse(entry=entry, index=5, known_leader=True),
         IndexedConfigEntries(kind=entry.kind, entries=(entry, entry), index=6),
         IndexedConfigEntries(entries=(entry,), index=6),
-        IndexedGenericConfigEntries(entries=(entry, made(PROXY)), index=7),
+        IndexedGenericConfigEntries(entries=(entry, replace(made(PROXY), name="other")), index=7),
     ):
         assert decode(encode(answer), type(answer)) == answer
 
