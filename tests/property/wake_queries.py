@@ -105,7 +105,7 @@ FIELDS: dict[Method, list[dict[str, Any]]] = {
     methods.DISCOVERY_CHAIN_GET: [{"name": "web"}, {"name": "web", "evaluate_in_partition": ""}],
     methods.CONFIG_ENTRY_GET: _each("kind", "service-defaults", "service-intentions", name="web"),
     methods.CONFIG_ENTRY_LIST: _each("kind", "", "service-resolver", "service-intentions"),
-    methods.CONFIG_ENTRY_LIST_ALL: _ALL,
+    methods.CONFIG_ENTRY_LIST_ALL: [{}, {"kinds": ["service-intentions"]}],
     methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG: _each("name", "web", upstreams=["db"]),
     methods.INTENTION_GET: _each("intention_id", IDS[0]),
     methods.INTENTION_LIST: [{}, {"stored_intentions": True}],
