@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from acl_support import acl_ready, call, call_json
-from agent_support import until
+from agent_support import OURS, until
 from issuer_support import Issuer, public_pem
 from roles_support import PROGRAMS, command_of, datacenter
 
@@ -39,4 +39,10 @@ def test_only_the_right_jwt_introduces_a_client(tmp_path: Path, servers: str, pr
 
         client.stop()
         acl_ready(client.start())
+        if not client.ours:  # ours takes over its data directory, and needs no JWT
+            client.stop()
+            jwt.unlink()
+            client.command = OURS
+            acl_ready(client.start())
+            assert call(client, "GET", "/v1/agent/self", token="")[0] == 403
         assert call(client, "GET", "/v1/acl/tokens")[2].count("Auto Config Token") == 1

@@ -150,6 +150,9 @@ class AgentTokens:
         try:
             with self._path.open("rb") as file:
                 value = json.loads(file.read(_FILE_BYTES_MAX))
+            # Consul has written this name since 1.11, and reads both.
+            if recovery := value.get("agent_recovery"):
+                value[AgentTokenKind.AGENT_MASTER.value] = recovery
             return {
                 kind: str(value[kind.value]) for kind in AgentTokenKind if value.get(kind.value)
             }

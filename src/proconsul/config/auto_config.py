@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Callable
+from functools import reduce
 from pathlib import Path
+from typing import Any
 
 from proconsul.config import model
 from proconsul.config.merge import Merged
@@ -14,6 +17,24 @@ from proconsul.domain.auto_config import IntroRules
 from proconsul.util.errors import ConfigError, ProconsulError
 
 FILE = "auto-config-settings.json"
+_CONSUL_FILE = "auto-config.json"
+_CONSUL_PATHS = {
+    "primary_datacenter": "PrimaryDatacenter",
+    "retry_join": "Gossip.RetryJoinLAN",
+    "encrypt": "Gossip.Encryption.Key",
+    "encrypt_verify_incoming": "Gossip.Encryption.VerifyIncoming",
+    "encrypt_verify_outgoing": "Gossip.Encryption.VerifyOutgoing",
+    "verify_server_hostname": "TLS.VerifyServerHostname",
+    "tls_min_version": "TLS.MinVersion",
+    "acl.enabled": "ACL.Enabled",
+    "acl.policy_ttl": "ACL.PolicyTTL",
+    "acl.role_ttl": "ACL.RoleTTL",
+    "acl.token_ttl": "ACL.TokenTTL",
+    "acl.down_policy": "ACL.DownPolicy",
+    "acl.default_policy": "ACL.DefaultPolicy",
+    "acl.enable_key_list_policy": "ACL.EnableKeyListPolicy",
+    "acl.tokens.agent": "ACL.Tokens.Agent",
+}
 _CLIENT, _SERVER = "auto_config.enabled", "auto_config.authorization.enabled"
 _STATIC = "auto_config.authorization.static"
 
@@ -22,11 +43,25 @@ def received(data_dir: str) -> ConfigSource:
     """Returns the settings from the servers, which are empty at first. Raises `ConfigError`."""
     path = Path(data_dir, FILE)
     try:
+        if not os.path.exists(path):
+            path = Path(data_dir, _CONSUL_FILE)
+            return parse_text(_from_consul(path.read_bytes()), "json", str(path))
         return parse_text(path.read_text(encoding="utf-8"), "json", str(path))
     except FileNotFoundError:
         return ConfigSource(str(path), {})
-    except (OSError, UnicodeError) as error:
+    except (OSError, ValueError, AttributeError) as error:
         raise ConfigError(f"cannot read {path}: {error}") from None
+
+
+def _from_consul(response: bytes) -> str:
+    """Converts the response that Consul's client has saved to the JSON of a configuration file."""
+    config, tree = json.loads(response).get("Config"), dict[str, Any]()
+    for key, path in _CONSUL_PATHS.items():
+        value = reduce(lambda parent, name: (parent or {}).get(name), path.split("."), config)
+        if value not in (None, ""):
+            *sections, last = key.split(".")
+            reduce(lambda parent, name: parent.setdefault(name, {}), sections, tree)[last] = value
+    return json.dumps(tree)
 
 
 def received_token(data_dir: str) -> str:

@@ -8,11 +8,11 @@ from typing import Any, get_args
 
 from msgspec import Struct
 
-from proconsul.domain.catalog import DIRECT, STRICT
+from proconsul.domain.catalog import DIRECT, STRICT, NodeService
 from proconsul.domain.federation import FederationStateRequest
 from proconsul.domain.fields import Field, Tag, declared_fields
 from proconsul.domain.levels import Level
-from proconsul.util.unsupported import asks_nothing, explain_field
+from proconsul.util.unsupported import KINDS, asks_nothing, explain_field, explain_path
 
 _LACKING = {
     Level.CONSUL_1_8: Tag.AFTER_CONSUL_1_8 | Tag.AFTER_CONSUL_1_16,
@@ -63,6 +63,11 @@ def unsupported_fields_in(value: Any) -> Iterator[str]:
     """Yields the dotted paths of the stored fields that ask for a feature that we lack."""
     paths = _used_fields(value, Tag.KEPT)
     return (path for path in paths if explain_field(path.rpartition(".")[2]))
+
+
+def unsupported_in_service(service: NodeService) -> str:
+    """Returns the error for a service of Consul that needs a feature that we lack, or ""."""
+    return KINDS.get(service.kind) or explain_path(next(unsupported_fields_in(service), ""))
 
 
 def _used_fields(value: Any, tags: Tag) -> Iterator[str]:

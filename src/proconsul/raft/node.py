@@ -106,6 +106,8 @@ class RaftNode:
         self._on_leadership = on_leadership
         hooks = Hooks(self._leadership_changed, on_leader, on_failure)
         self._may_elect = config.may_elect
+        self.refuses_connections = self.abstains = False
+        """For a server that has lost its log. While it abstains, it neither votes nor campaigns."""
         self._engine = Engine(
             TaskScope("raft"), transport, store, self._applier, hooks, self._metrics, main_loop
         )
@@ -139,6 +141,7 @@ class RaftNode:
         self._applier.start(raft_log)
         me = self._config
         core = Raft(me.raft, me.server_id, me.address, raft_log, hard, meta, self._rng)
+        core.abstains = lambda: self.abstains
         self._engine.start(core)
         _ = self._engine.scope.supervise("snapshots", self._snapshotter.loop)
 
@@ -175,9 +178,9 @@ class RaftNode:
 
     @property
     def has_state(self) -> bool:
-        """True if there is a log, a term or a snapshot. Such a server must not be bootstrapped."""
+        """True if there is or was a log, a term or a snapshot. Such a server must not be bootstrapped."""
         state = self._engine.running().state
-        return bool(state.log.last_index or state.term)
+        return bool(state.log.last_index or state.term or self.abstains)
 
     @property
     def applied_index(self) -> int:
@@ -327,6 +330,9 @@ class RaftNode:
 
     async def serve(self, stream: PushStream) -> None:
         """Serves another server's connection until it ends."""
+        if self.refuses_connections:
+            stream.abort()
+            return
         await self._engine.transport.serve(stream, self)
 
     def handle(self, request: RaftRequest) -> asyncio.Future[tuple[RaftResponse | None, str]]:

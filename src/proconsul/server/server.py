@@ -51,6 +51,7 @@ from proconsul.server.removal.enforcement import keep_out
 from proconsul.server.routes import ServerRoutes
 from proconsul.server.streaming.publisher import EventPublisher
 from proconsul.server.subsystems import subsystems
+from proconsul.server.takeover import Takeover, pending_digest, raft_directory
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError, ProconsulError
@@ -181,7 +182,7 @@ class Server:
 
     def _raft_node(self, fsm: RaftFsm, on_failure: Callable[[Exception], None] | None) -> RaftNode:
         config = self.config
-        directory = config.data_dir / "raft" if config.data_dir else None
+        directory = raft_directory(config.data_dir) if config.data_dir else None
         store = LmdbStore(directory) if directory else MemoryStore()
         snapshots = FileSnapshotStore(directory) if directory else MemorySnapshotStore()
         if directory is not None:
@@ -223,6 +224,9 @@ class Server:
 
     async def start(self) -> None:
         """Binds all ports, loads the state and joins the cluster. Raises `ProconsulError`, `OSError`."""
+        data_dir = self.config.data_dir
+        digest = await asyncio.to_thread(pending_digest, data_dir) if data_dir else ""
+        takeover = Takeover(self.config, self.raft, self.network) if digest else None
         await self.port.start()
         if self._recovery is not None:
             await asyncio.to_thread(self._recovery)
@@ -230,6 +234,8 @@ class Server:
         await bootstrap_alone(self.config, self.raft, self._scope)
         await self.network.start(self._scope, self.port.limiter)
         _ = self._scope.supervise("roles", self.context.roles.follow_log)
+        if takeover is not None:
+            _ = self._scope.spawn("takeover", self._take_over(takeover, digest))
         _ = self._scope.spawn("quorum", self._leave_if_refused())
         _ = self._scope.supervise("metrics", self._measure)
         _ = self._scope.supervise(
@@ -239,6 +245,13 @@ class Server:
             for name, loop in subsystem.loops.items():
                 _ = self._scope.supervise(name, loop)
         self.leadership.begin()
+
+    async def _take_over(self, takeover: Takeover, digest: str) -> None:
+        try:
+            await takeover.run(digest, self._guard.declines_vote)
+        except (ProconsulError, OSError) as error:
+            if self._on_failure is not None:
+                self._on_failure(error)
 
     async def _leave_if_refused(self) -> None:
         reason = await self._guard.until_refused()

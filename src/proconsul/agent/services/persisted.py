@@ -164,13 +164,14 @@ class Persisted:
         """Remove the last report of a check."""
         with self._unwritten_lock:
             self._unwritten.pop(check_id, None)
-        self._earlier_reports.discard(_name(check_id))
+        self._earlier_reports.difference_update(_names(check_id))
         self._remove(self._reports, check_id)
 
     def _remove(self, directory: Path | None, key: str) -> None:
         def unlink(parent: Path) -> None:
             try:
-                _path(parent, key).unlink(missing_ok=True)
+                for name in _names(key):
+                    (parent / name).unlink(missing_ok=True)
             except OSError as error:
                 log.error("cannot remove the file of a registration: %s", error)
                 self._not_removed = error
@@ -182,13 +183,17 @@ class Persisted:
         """All of them; files that cannot be read are logged and left."""
         return _read_all(self._services, StoredService, "service")
 
+    def has_service(self, service_id: str) -> bool:
+        """Returns True if the service has a file, be it readable or not."""
+        return self._services is not None and _path(self._services, service_id).exists()
+
     def checks(self) -> Iterator[StoredCheck]:
         """All of them; files that cannot be read are logged and left."""
         return _read_all(self._checks, StoredCheck, "check")
 
     def report(self, check_id: str) -> StoredReport | None:
         """The last report before a restart; None if there is none or it cannot be read."""
-        if self._reports is None or _name(check_id) not in self._earlier_reports:
+        if self._reports is None or self._earlier_reports.isdisjoint(_names(check_id)):
             return None
         try:
             return _read(_path(self._reports, check_id), StoredReport)
@@ -199,12 +204,15 @@ class Persisted:
             return None
 
 
-def _name(key: str) -> str:
-    return hashlib.md5(key.encode("utf-8", "surrogateescape"), usedforsecurity=False).hexdigest()
+def _names(key: str) -> tuple[str, str]:
+    """Returns the file name that all versions of Consul read, and the one that they write since 1.11."""
+    data = key.encode("utf-8", "surrogateescape")
+    return hashlib.md5(data, usedforsecurity=False).hexdigest(), hashlib.sha256(data).hexdigest()
 
 
 def _path(directory: Path, key: str) -> Path:
-    return directory / _name(key)
+    old, new = _names(key)
+    return directory / (new if os.path.exists(directory / new) else old)
 
 
 def _beside(path: Path) -> Path:
@@ -248,6 +256,6 @@ def _read_all(directory: Path | None, type_: type[T], what: str) -> Iterator[T]:
         try:
             stored = _read(path, type_)
         except (msgspec.MsgspecError, OSError) as error:
-            log.error("cannot restore %s from %s, delete the file: %s", what, path, error)
+            log.error("cannot restore %s from %s, repair or delete the file: %s", what, path, error)
             continue
         yield stored

@@ -42,6 +42,7 @@ from proconsul.domain.definitions import (
     ServiceDefinition,
     UnknownIdError,
 )
+from proconsul.domain.later_use import unsupported_in_service
 from proconsul.rpc.caller import RpcCaller
 from proconsul.runtime.scheduler import checkpoint
 from proconsul.runtime.scope import TaskScope
@@ -277,6 +278,9 @@ class Registrations:
             log.debug("service exists, not restoring from file: service=%s", service.id)
             self._files.forget_service(service.id)
             return
+        if reason := unsupported_in_service(service):
+            log.error("cannot restore service %s, its file is kept: %s", service.id, reason)
+            return
         self.add_service(ServiceDefinition(service, token=stored.token))
 
     def _restore_check(self, stored: StoredCheck) -> None:
@@ -302,7 +306,14 @@ class Registrations:
             self._run(check, how, stored.token, local=stored.source == LOCAL)
         except ProconsulError as error:
             log.warning("Failed to restore check: check=%s error=%s", check_id, error)
-            self._files.forget_check(check_id)
+            if check.service_id and self._state.service(check.service_id) is None:
+                if not self._files.has_service(check.service_id):
+                    self._files.forget_check(check_id)
+            elif how is None or how.script_args:  # Consul drops forbidden scripts too
+                self._files.forget_check(check_id)
+            else:  # without the check, its service would seem healthy
+                failed = msgspec.structs.replace(check, output=str(error))
+                self._state.add_check(failed, stored.token, now=self._clock.monotonic())
 
 
 def _with_status_of(check: HealthCheck, old: HealthCheck | None) -> HealthCheck:

@@ -10,6 +10,7 @@ protocol version 3, plus the pre-votes of its version 1.7 (`pre_vote`).
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from msgspec import Struct, field
@@ -85,6 +86,8 @@ class Raft:
         self.state = RaftState(config, local_id, local_address, log, hard, snapshot, rng)
         self._candidacy: _Candidacy | None = None
         self._leadership: Leadership | None = None
+        self.abstains: Callable[[], bool] = bool
+        """While it returns True, this server neither votes nor campaigns, because it has lost its log."""
         self._installing = 0
         self._orphaned = False
         """True if the leader's process has ended and no other leader has been heard since."""
@@ -202,6 +205,7 @@ class Raft:
         if not isinstance(request, TimeoutNowRequest) and not self._is_possible(request.term):
             state.reply(token, None, IMPOSSIBLE_TERM)
             return
+        electable = electable and not self.abstains()
         match request:
             case AppendEntriesRequest():
                 self._on_append(token, request, now)
@@ -414,7 +418,8 @@ class Raft:
         at = self._election_at()
         if at is not None and now >= at:
             if not self._may_campaign():
-                self.state.election_at = None
+                retry_at = now + self.state.config.election_timeout_s
+                self.state.election_at = retry_at if self.abstains() else None
                 self.state.set_leader(None)
                 self._pre_vote = None
             elif self.state.config.pre_vote:
@@ -434,7 +439,7 @@ class Raft:
         if members.latest_index == 0 or (log.last_term, log.last_index) < self.state.vote_position:
             return False
         stable = members.latest_index == members.committed_index
-        return not stable or has_vote(members.latest, self.state.local_id)
+        return not self.abstains() and (not stable or has_vote(members.latest, self.state.local_id))
 
     def _campaign(self, now: float, *, transfer: bool = False) -> None:
         state = self.state

@@ -111,7 +111,8 @@ class QuorumGuard:
     def declines_vote(self) -> bool:
         """Returns True if this server has no vote and must not get one."""
         node_id = self._context.config.identity.node_id
-        return not has_vote(self._raft.configuration()[0], node_id) and bool(self._obstacle())
+        votes = has_vote(self._raft.configuration()[0], node_id) and not self._raft.abstains
+        return not votes and bool(self._obstacle())
 
     async def until_refused(self) -> str:
         """Returns the reason once this server has to leave. A voter reports it and avoids leading instead."""

@@ -31,7 +31,9 @@ class RaftViews:
 
     def addresses(self) -> list[str]:
         """Returns the `ip:port` of all servers in Raft's configuration."""
-        return [server.address for server in self._raft.configuration()[0].servers]
+        addresses = [server.address for server in self._raft.configuration()[0].servers]
+        # An empty list would tell new servers that they may bootstrap.
+        return addresses or (["0.0.0.0:0"] if self._raft.abstains else [])
 
     def leader_address(self) -> str:
         """Returns `ip:port`, or "" if there is no leader."""
@@ -69,7 +71,7 @@ class RaftViews:
             last_contact=contact_text(raft.last_contact_s),
             last_index=raft.last_index,
             # Autopilot promotes only the servers that are in the leader's term.
-            last_term=0 if self._declines_vote() else raft.last_term,
+            last_term=0 if raft.abstains or self._declines_vote() else raft.last_term,
         )
 
 

@@ -23,6 +23,7 @@ from proconsul.raft.node import RaftNode
 from proconsul.server.context import ServerContext
 from proconsul.server.federation_states.port import FederationPort
 from proconsul.server.operator.status import RaftViews
+from proconsul.server.takeover import raft_directory
 from proconsul.telemetry.metrics import INTERVAL_S, Interval
 from proconsul.util.address import host_port
 
@@ -80,7 +81,7 @@ async def details(
 ) -> reports.ServerDetails:
     """Returns what only this server knows about itself."""
     data_dir = context.config.data_dir
-    disk = await asyncio.to_thread(_disk, data_dir / "raft") if data_dir else None
+    disk = await asyncio.to_thread(_disk, raft_directory(data_dir)) if data_dir else None
     stats, intervals = raft.stats(), context.metrics.finished(0)
     progress = reports.RaftProgress(
         state=stats["state"],

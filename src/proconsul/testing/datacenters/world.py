@@ -219,10 +219,11 @@ class World:
     def become(self, host: Host, software: Software) -> None:
         """Makes the host run another program as its agent, from the next start on.
 
-        The agent must have ended. Its data is kept except for Raft's, since neither program can read the
-        other's log.
+        The agent must have ended. Its data is kept, unless our Raft log is where Consul needs its own.
         """
-        shutil.rmtree(self._directory(host) / "data" / "raft", ignore_errors=True)
+        raft = self._directory(host) / "data" / "raft"
+        if software is not Software.PROCONSUL and (raft / "data.mdb").exists():
+            shutil.rmtree(raft)
         host.software = software
         self._prepare(host)
 

@@ -309,6 +309,19 @@ def test_an_unelectable_candidate_gets_no_vote_and_deposes_nobody() -> None:
     ]
 
 
+def test_a_server_that_abstains_neither_votes_nor_campaigns() -> None:
+    raft = _server()
+    raft.abstains = lambda: True
+    for now in range(1, 50):
+        raft.handle_timer(now)
+        assert not _sends(raft, now)
+    raft.request(1, RequestVoteRequest(TERM + 1, b"b:1", 9, TERM), 50.0)
+    _outputs(raft)
+    assert raft.state.hard.candidate != b"b:1"
+    raft.abstains = lambda: False
+    assert _times_out(raft)[1]
+
+
 def test_a_server_without_a_leader_overtakes_an_unelectable_candidate() -> None:
     raft = _server()
     now, _ = _times_out(raft)

@@ -1,0 +1,138 @@
+"""Starts a server in a data directory that has Consul's Raft log, which we neither read nor change (ADR 2).
+
+The server has Consul's ID without its term, vote and entries. It recovers much like a replica without a disk
+(Liskov and Cowling, "Viewstamped Replication Revisited", section 4.3):
+
+1. It refuses Raft's connections until all other servers follow one leader. Then no election or deposed
+   leader is left that could count on Consul's promises.
+2. It neither votes nor campaigns until it has that leader's log, and so all that Consul acknowledged.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from proconsul.cluster import tls_files
+from proconsul.cluster.server_members import servers_of
+from proconsul.cluster.server_meta import ServerMeta
+from proconsul.domain.base import decode, encode
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.gossip.core.serf import MemberStatus
+from proconsul.raft.node import RaftNode
+from proconsul.rpc.methods import RaftStats
+from proconsul.server.config import ServerConfig
+from proconsul.server.network import ServerNetwork
+from proconsul.util.address import host_port
+from proconsul.util.errors import ConfigError, ProconsulError
+
+log = logging.getLogger("proconsul.server")
+
+BESIDE_CONSUL = "raft-proconsul"
+LEADER_WAIT_S = 120.0
+WARN_S = 10.0
+POLL_S = 0.2
+CALL_S = 5.0
+_MARKER = "taken-over"
+"""Has the digest of Consul's log at the last takeover. Another digest means that Consul has run since."""
+_DIGEST_BYTES = 1 << 17
+"""BoltDB's first two pages have the number of the last transaction."""
+
+
+def _consul_logs(data_dir: Path) -> list[Path]:
+    paths = (data_dir / "raft/raft.db", data_dir / "raft/wal/wal-meta.db")
+    return [path for path in paths if path.exists()]
+
+
+def raft_directory(data_dir: Path) -> Path:
+    """Returns the directory of our Raft log: `raft`, unless Consul has or had its own there."""
+    beside = data_dir / BESIDE_CONSUL
+    return beside if beside.exists() or _consul_logs(data_dir) else data_dir / "raft"
+
+
+def pending_digest(data_dir: Path) -> str:
+    """Returns the digest of Consul's log if it may be newer than ours, or "". Blocks.
+
+    Raises `OSError`, and `ConfigError` for a `peers.json` that would be ignored.
+    """
+    ours, peers = raft_directory(data_dir), data_dir / "raft/peers.json"
+    if ours != peers.parent and peers.exists():
+        raise ConfigError(f"{peers} is in Consul's directory: move it to {ours}, or delete it")
+    logs, digest = _consul_logs(data_dir), hashlib.sha256()
+    for path in logs:
+        with path.open("rb") as file:
+            digest.update(file.read(_DIGEST_BYTES))
+    for path in sorted(data_dir.glob("raft/wal/*.wal"))[-1:]:
+        with path.open("rb") as file:
+            digest.update(hashlib.file_digest(file, "sha256").digest())
+    marker = ours / _MARKER
+    is_done = marker.exists() and marker.read_bytes() == digest.hexdigest().encode()
+    return digest.hexdigest() if logs and not is_done else ""
+
+
+class Takeover:
+    """Keeps `raft` out of the quorum from now on, until `run` has succeeded."""
+
+    def __init__(self, config: ServerConfig, raft: RaftNode, network: ServerNetwork) -> None:
+        assert config.data_dir is not None
+        self._config, self._raft, self._network = config, raft, network
+        self._data_dir = config.data_dir
+        raft.refuses_connections = raft.abstains = True
+
+    async def run(self, digest: str, declines_vote: Callable[[], bool]) -> None:
+        """Returns once the server may vote. Raises `ProconsulError` with the remedy, or `OSError`."""
+        index = await self._wait_for_leader()
+        self._raft.refuses_connections = False
+        while self._raft.applied_index < index or declines_vote():  # noqa: ASYNC110 - it happens once
+            await asyncio.sleep(POLL_S)
+        await asyncio.to_thread(tls_files.write, self._data_dir / BESIDE_CONSUL / _MARKER, digest)
+        self._raft.abstains = False
+        log.info("took over from Consul: index=%d", index)
+
+    async def _wait_for_leader(self) -> int:
+        clock = asyncio.get_running_loop().time
+        deadline, warn_at = clock() + LEADER_WAIT_S, clock() + WARN_S
+        while True:
+            try:
+                return await self._leader_index()
+            except ProconsulError as error:
+                message = (
+                    f"{self._data_dir / 'raft'} has the Raft log of Consul, which proconsul cannot read, and "
+                    f"the state cannot come from the other servers: {error}. Start Consul here again, and "
+                    "replace one server at a time while all others are up and named in retry_join. Replace "
+                    "a single server by adding a new one first. To start without Consul's state, such as "
+                    "for `snapshot restore`, move that directory away"
+                )
+            if clock() >= deadline:
+                raise ProconsulError(message)
+            if clock() >= warn_at:
+                log.error("%s", message)
+                warn_at = clock() + WARN_S
+            await asyncio.sleep(POLL_S)
+
+    async def _leader_index(self) -> int:
+        """Returns the last index of the leader that all other servers follow. Raises `ProconsulError`."""
+        identity = self._config.identity
+        others = {
+            host_port(server.address): server
+            for member, server in servers_of(self._network.gossip.lan.members())
+            if member.status is MemberStatus.ALIVE and server.id != identity.node_id
+        }
+        follows = {at: await self._call(server, "Leader", str) for at, server in others.items()}
+        leader = next((address for address in others if follows[address] == address), None)
+        if leader is None:
+            raise ProconsulError("they have no leader" if others else "there are none")
+        for peer in await self._call(others[leader], "Peers", list[str]):
+            if peer != host_port(self._config.rpc_advertise) and follows.get(peer) != leader:
+                raise ProconsulError(f"the server at {peer} does not follow the leader")
+        return int((await self._call(others[leader], "RaftStats", RaftStats)).last_index)
+
+    async def _call(self, server: ServerMeta, method: str, type_: Any) -> Any:
+        body = encode(DCSpecificRequest(datacenter=server.datacenter))
+        deadline = asyncio.get_running_loop().time() + CALL_S
+        pool = self._network.connections
+        return decode(await pool.rpc(server.destination, f"Status.{method}", body, deadline), type_)
