@@ -16,6 +16,7 @@ import json
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
+from uuid import uuid4
 
 from e2e_support import gateways_pass, settles
 from migration_load import DNS_PORT, SERVICE, Applications, successful
@@ -61,9 +62,8 @@ def federation_spec(primary: Software, secondary: Software, primary_servers: int
         DatacenterSpec("dc1", primary_servers, software=primary, clients=1),
         DatacenterSpec("dc2", software=secondary, clients=1),
     )
-    return WorldSpec(
-        datacenters, log_level="INFO", acl=AclSpec(open_reads=True), agent_config=_CONFIG
-    )
+    acl = AclSpec(open_reads=True, gateway=str(uuid4()))
+    return WorldSpec(datacenters, log_level="INFO", acl=acl, agent_config=_CONFIG)
 
 
 @dataclass(slots=True)

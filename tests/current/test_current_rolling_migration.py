@@ -7,6 +7,7 @@ The secondary goes first in both directions, so that each program is the other's
 
 from __future__ import annotations
 
+import re
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -46,7 +47,7 @@ def test_a_used_federation_becomes_ours_and_goes_back(worlds: Worlds) -> None:
         finally:
             federation.load.close()
             _print_counts(federation.load)
-        assert federation.load.wrong == []
+        assert _wrong(federation.load) == []
         for host in world.hosts:
             until(partial(federation.load.check_nothing_lost, host), f"{host.name} answers")
         assert _lasting_state(world) == before
@@ -89,6 +90,14 @@ def _step(federation: MeshedFederation) -> Iterator[None]:
     print(f"[measured]   all works {time.monotonic() - begun:.1f} s later; failed: {failed}")
 
 
+def _wrong(load: Applications) -> list[str]:
+    """Includes empty results by HTTP and DNS, since the service stays registered and healthy all the time."""
+    errors = [message for seen in load.seen.values() for message in seen.errors.elements()]
+    return load.wrong + [
+        text for text in errors if re.search(r"no instance|NXDOMAIN|NOERROR", text)
+    ]
+
+
 def _failures(load: Applications) -> Counter[str]:
     return Counter({kind: sum(seen.errors.total() for seen in _of(load, kind)) for kind in KINDS})
 
@@ -108,7 +117,9 @@ def _lasting_state(world: World) -> dict[str, Any]:
             "config/service-defaults",
             "config/service-intentions",
         ):
-            state[f"{name} {path}"] = api.get(f"/v1/{path}")
+            # A new leader of Consul in a secondary may write equal rows again.
+            ignored = {} if client.is_primary else {"ModifyIndex": 0}
+            state[f"{name} {path}"] = [row | ignored for row in api.get(f"/v1/{path}")]
         roots = api.get("/v1/connect/ca/roots")
         state[f"{name} root"] = roots["TrustDomain"], roots["ActiveRootID"]
         node = api.get(f"/v1/catalog/node/{client.name}")
@@ -128,6 +139,6 @@ def _print_counts(load: Applications) -> None:
         # A watcher waits for the next step of the test.
         gap = "" if kind == "watch" else f"{max(seen.gap_s_max for seen in rows):.1f} s"
         print(f"{kind:<14}{sum(seen.answered for seen in rows):>10}{failed.total():>8}{gap:>13}")
-    print(f"wrong reads, false empty lists and denied calls that passed: {len(load.wrong)}")
+    print(f"wrong reads, false empty lists and denied calls that passed: {len(_wrong(load))}")
     for message, count in errors.most_common():
         print(f"{count:>6}  {message[:200]}")

@@ -155,7 +155,8 @@ class Applications(threading.Thread):
         """A blocking query that times out."""
         del number
         path = f"/v1/catalog/service/{SERVICE}?index={1 << 40}&wait=1s"
-        await self._request(host, "GET", path)
+        if not json.loads(await self._request(host, "GET", path)):
+            raise OSError("no instance of the service")
 
     async def _resolve(self, host: Host, number: int) -> None:
         """The service by DNS, from the host's own agent."""

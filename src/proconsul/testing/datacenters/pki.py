@@ -117,6 +117,15 @@ They allow copying ACLs with their tokens, config entries, CA certificates, fede
 intentions.
 """
 
+GATEWAY_RULES = """
+mesh = "write"
+service "mesh-gateway" { policy = "write" }
+service_prefix "" { policy = "read" }
+node_prefix "" { policy = "read" }
+agent_prefix "" { policy = "read" }
+"""
+"""The rules for mesh gateways, as in the guides of today's Consul. Consul 1.8 does not know `mesh`."""
+
 
 def make_tokens(api: Api, acl: AclSpec, timeout_s: float = WAIT_TIMEOUT_S) -> None:
     """Creates the tokens and their policies as soon as the primary has a leader.
@@ -126,7 +135,10 @@ def make_tokens(api: Api, acl: AclSpec, timeout_s: float = WAIT_TIMEOUT_S) -> No
     for name, secret, rules in (
         ("agent", acl.agent, AGENT_RULES),
         ("replication", acl.replication, REPLICATION_RULES),
+        ("gateway", acl.gateway, GATEWAY_RULES),
     ):
+        if not secret:
+            continue
 
         def make(name: str = name, secret: str = secret, rules: str = rules) -> None:
             known = {policy["Name"] for policy in api.get("/v1/acl/policies")}

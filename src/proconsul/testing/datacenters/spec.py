@@ -64,6 +64,8 @@ class AclSpec:
     """The token of the servers. It replicates to secondaries and writes federation states."""
     open_reads: bool = False
     """Requests without a token, especially those of DNS, use the agents' token."""
+    gateway: str = ""
+    """A UUID for the token of mesh gateways, with the least permissions. Without it, they use `master`."""
 
 
 @dataclass(frozen=True, slots=True)

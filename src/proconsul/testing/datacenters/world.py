@@ -292,7 +292,8 @@ class World:
         envoy = None
         if host.is_gateway:
             argv = self.network.command(host, self._gateway_command(host))
-            token = {"CONSUL_HTTP_TOKEN": self.spec.acl.master} if self.spec.acl else {}
+            acl = self.spec.acl
+            token = {"CONSUL_HTTP_TOKEN": acl.gateway or acl.master} if acl else {}
             envoy = Process(f"{host.label} envoy", argv, directory / "envoy.log", token)
         before = self._running.get(host.label)
         if envoy and before and before.envoy:
