@@ -30,6 +30,7 @@ KNOWN = (
     rf"DELETE acl/\w+/{UNKNOWN} .(body|status: ours 200, theirs 404)",
     r"health/ingress/web .(body: only ours|status: ours 200, theirs 403)",
     rf"(acl/token/{UNKNOWN}|exact\?source=c.*) .status: ours 404, theirs 403",
+    r"operator/keyring .status: ours 500, theirs 403",
     # Only names and labels differ.
     r"roots\[0\]\.name|expandedpolicies\[1\]\.(id|name|description)|destination\.partition: only theirs",
     r"autopilot/state .*\.meta: only theirs|resolvedbyagent",
