@@ -17,6 +17,7 @@ from wake_subscribers import Subscribers
 
 from proconsul.agent import cache_types
 from proconsul.agent.cache import Cache, CacheOptions
+from proconsul.agent.views.health import ViewResponse
 from proconsul.domain import connect as ca
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
@@ -192,15 +193,15 @@ class WatchedServer:
         for query, group, fresh in zip(self._queries, self._watchers, self._results, strict=True):
             for watcher, what in zip(group, _WATCHERS, strict=False):
                 assert watcher.result.content == fresh.content, f"the {what} is stale: {query}"
-            if query[0] is HEALTH_SERVICE_NODES:
-                found = self.client.views.try_read(replace(query[1], allow_stale=True))
-                if found is not None:
-                    assert found.nodes == fresh.content["nodes"], f"the view is stale: {query}"
-                    assert found.index <= fresh.raft_index, (
-                        "an index may also rise without a change"
-                    )
-                elif self._token == "management" and not query[1].ingress:
-                    raise AssertionError(f"there is no view: {query}")
+            if query[0] is HEALTH_SERVICE_NODES and fresh.raft_index:
+                await self._check_view(query[1], fresh)
+
+    async def _check_view(self, request: Any, fresh: Result) -> None:
+        found = await self.client.views.read(replace(request, allow_stale=True))
+        assert found.nodes == fresh.content["nodes"], f"the view is stale: {request}"
+        assert found.index <= fresh.raft_index  # an index may also rise without a change
+        if self._token == "management" and not request.ingress:
+            assert isinstance(found, ViewResponse), f"there is no view: {request}"
 
     async def _check_response_cache(self) -> None:
         for path in PATHS:
