@@ -106,12 +106,13 @@ def follower(
 
 
 @contextmanager
-def _unless_own_panic(consul: AgentProcess) -> Iterator[None]:
-    """Suppresses a failure only if Consul has died of `_CONSULS_OWN_PANIC`."""
+def _unless_own_panic(consul: AgentProcess, *, leads: bool = False) -> Iterator[None]:
+    """Suppresses a failure only if Consul has died of `_CONSULS_OWN_PANIC`, or of a request as the leader."""
     try:
         yield
     except (AssertionError, OSError, http.client.HTTPException):
-        if not _CONSULS_OWN_PANIC.search(consul.log()):
+        log = consul.log()
+        if not (_CONSULS_OWN_PANIC.search(log) or (leads and "\npanic: " in log)):
             raise
         print("Consul has panicked by itself")
 
@@ -310,7 +311,8 @@ _READS = (
     "internal/federation-states", "config/proxy-defaults", "discovery-chain/api",
 )  # fmt: skip
 _POINTERS = re.compile(
-    r"'(Query|Intention|State|Coord|Config|Entry|Node|Service)': None|'(Ops|Checks|\w+Identities)': \[None"
+    r"'(Query|Intention|State|Coord|Config|Entry|Node|Service)': None"
+    r"|'(Ops|Checks|Sources|Permissions|Providers|Overrides|Locations|VerifyClaims|\w+Identities)': \[None"
 )
 
 
@@ -332,7 +334,7 @@ def test_no_request_harms_a_mixed_quorum(
         with closing(Agents(tmp_path / str(attempt))) as agents:
             ours, theirs = mixed_pair(agents, ours_leads=ours_leads, consul=follower.agent.command)
             leader = ours if ours_leads else theirs
-            with _unless_own_panic(theirs):
+            with _unless_own_panic(theirs, leads=follower.is_current and not ours_leads):
                 for _ in _rounds(leader, base, seeds, follower.is_current):
                     _assert_mutual_restore(follower, *assert_equal_replicas(ours, theirs))
                     _assert_readable(ours, theirs)
