@@ -274,6 +274,11 @@ def test_spellings_of_names_have_the_same_effect(follower: ConsulFollower, base:
         (register, {"Node": "İzmir", "ID": OTHER_ID}),
     ]
     _assert_same_effect(follower, base, [entry for step in history for entry in _proposed(*step)])
+    history = [
+        (register, with_value(register.body, ("Check", "ServiceID"), "API")),
+        (Sample(MessageType.DEREGISTER, {}), {"Node": "izmir", "ServiceID": "api"}),
+    ]
+    _assert_same_effect(follower, base, [entry for step in history for entry in _proposed(*step)])
 
 
 # -- through the leader of a quorum

@@ -141,6 +141,7 @@ def _deregister(tx: Transaction, request: DeregisterRequest) -> None:
     tx = tx.for_peer(request.peer_name)
     if request.service_id:
         services.delete_services(tx, request.node, [request.service_id])
+        checks.refuse_misspelled(tx)
     elif request.check_id:
         checks.delete_check(tx, request.node, request.check_id)
     else:
@@ -190,6 +191,7 @@ def _txn(tx: Transaction, request: TxnRequest) -> txn.TxnOutcome:
     outcome = txn.apply(tx, request.ops or [])
     if outcome.errors:
         raise _TxnFailedError(outcome)
+    checks.refuse_misspelled(tx)
     return outcome
 
 

@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 from msgspec import UnsetType
 
+from proconsul.domain.catalog import HealthCheck
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import Tables
 from proconsul.util.gocase import go_lower
@@ -22,8 +23,18 @@ class Transaction:
     """One command's changes. Read the rows from `t`, and change them only with these methods."""
 
     __slots__ = (
-        "_undo", "checks_by_service", "index", "lock_delays", "parent", "preserve", "queries_by_session",
-        "raised_locally", "t", "touched", "trees",
+        "_undo",
+        "checks_by_service",
+        "index",
+        "lock_delays",
+        "misspelled",
+        "parent",
+        "preserve",
+        "queries_by_session",
+        "raised_locally",
+        "t",
+        "touched",
+        "trees",
     )  # fmt: skip
 
     def __init__(self, tables: Tables, index: int, *, preserve: bool = False) -> None:
@@ -43,6 +54,8 @@ class Transaction:
         """The arguments of `raise_local`."""
         self.checks_by_service: dict[str, dict[str, list[str]]] = {}
         """By node and service ID: the IDs of their checks, for the nodes on which services were deleted."""
+        self.misspelled: list[HealthCheck] = []
+        """Checks that were deleted with their instance, and have its ID in another case of letters."""
         self.queries_by_session: dict[str, list[str]] | None = None
         """The keys of the prepared queries of each session; None until this command destroys one."""
         self._undo: list[tuple[Callable[..., Any], tuple[Any, ...]]] = []

@@ -14,6 +14,7 @@ from proconsul.domain.bounds import excess_in_node
 from proconsul.domain.catalog import service_node
 from proconsul.domain.filters.filter import Filter
 from proconsul.domain.messages import MessageType
+from proconsul.domain.txn import TxnCheckOp, TxnOp, TxnRequest
 from proconsul.domain.validate import wrong_uuid
 from proconsul.gossip.pool import GossipPool
 from proconsul.rpc import methods
@@ -43,6 +44,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import ScanResult
 from proconsul.server.reads import RequestError, Scanner, count_query, refuse, select_rows
 from proconsul.server.subsystem import Subsystem
+from proconsul.state.catalog.checks import MisspelledCheckError
 from proconsul.state.catalog.queries import CatalogQueries
 from proconsul.state.catalog.results import has_meta, tags_by_service
 from proconsul.state.watch import QueryResult
@@ -83,7 +85,13 @@ class Catalog:
         if not call.authorizer.is_unrestricted():
             await self._context.settled(MessageType.DEREGISTER, request)
         authorize_deregister(request, call.authorizer, self._context.store.catalog)
-        await self._context.apply(MessageType.DEREGISTER, request)
+        try:
+            await self._context.apply(MessageType.DEREGISTER, request)
+        except MisspelledCheckError as error:
+            ops = [TxnOp(check=TxnCheckOp("delete-cas", check)) for check in error.checks]
+            if (await self._context.apply(MessageType.TXN, TxnRequest(ops=ops))).errors:
+                raise
+            return await self.deregister(request, call)
         return Empty()
 
     async def list_datacenters(self, _request: o.DatacentersRequest, _call: Call) -> list[str]:

@@ -144,7 +144,31 @@ def delete_checks_of_instance(tx: Transaction, node: str, service_id: str) -> No
     for check_id in found.pop(service_id, ()):
         check = tx.t.check(node, check_id)  # this command may have deleted or moved it
         if check is not None and go_lower(check.service_id) == service_id:
+            if check.service_id != tx.t.services[node][service_id].id:
+                tx.misspelled.append(check)
             delete_check(tx, node, check_id)
+
+
+class MisspelledCheckError(StateError):
+    """An instance was not deleted, because these checks spell its ID in another case of letters."""
+
+    checks: tuple[HealthCheck, ...] = ()
+
+
+def refuse_misspelled(tx: Transaction) -> None:
+    """Raises `MisspelledCheckError` at the end of a command that Consul 1.16 fails to commit.
+
+    It looks up the deleted instance for an event, unless the whole node has changed (`catalog_events.go`).
+    """
+    for check in tx.misspelled if tx.t.has_current_rules else ():
+        node = go_lower(check.node)
+        has_changed = node not in tx.t.nodes or ("raised-services", node) in tx.touched
+        if not has_changed and tx.t.service(node, check.service_id) is None:
+            error = MisspelledCheckError(
+                f'the check "{check.check_id}" spells the ID of its service differently: delete it first'
+            )
+            error.checks = tuple(tx.misspelled)
+            raise error
 
 
 def _raise_service_of_check(tx: Transaction, check: HealthCheck, service: NodeService) -> None:

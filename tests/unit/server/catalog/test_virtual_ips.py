@@ -11,6 +11,7 @@ import pytest
 from server_support import running, server_config
 
 from proconsul.agent.proxies.transparent import DIRECT_MAX, TAGGED_MAX, _Claim, _claims, _granted
+from proconsul.domain import catalog as c
 from proconsul.domain import virtual_ips as v
 from proconsul.domain.catalog import ServiceName
 from proconsul.domain.config_entries.forms import from_map
@@ -121,5 +122,25 @@ def test_bootstrap_entries_need_the_permission_for_permissive_mode_too(is_allowe
             find = server.store.config_entries.find
             await until(lambda: find("service-defaults", "last") is not None)
             assert (find("service-defaults", "a") is not None) == is_allowed
+
+    asyncio.run(test())
+
+
+def test_a_check_that_misspells_its_service_does_not_prevent_the_deregistration() -> None:
+    async def test() -> None:
+        server = Server(server_config("s1", bootstrap=True), Metrics())
+        async with running(server):
+            request = c.RegisterRequest(
+                datacenter="dc1",
+                node="n",
+                address="10.0.0.1",
+                service=c.NodeService(service="api"),
+                check=c.HealthCheck(check_id="ping", service_id="API"),
+            )
+            await server.call(methods.CATALOG_REGISTER, request)
+            await allocation.enable(server.context)
+            removal = c.DeregisterRequest(datacenter="dc1", node="n", service_id="api")
+            await server.call(methods.CATALOG_DEREGISTER, removal)
+            assert server.store.tables.service("n", "api") is None
 
     asyncio.run(test())
