@@ -143,7 +143,8 @@ _PATHS = f"""
     catalog/service/db?tag=v1 catalog/connect/db catalog/node/ext catalog/node-services/ext
     catalog/service/web-proxy?merge-central-config catalog/gateway-services/exit catalog/gateway-services/door
     health/node/ext health/checks/db health/state/warning health/service/db health/service/db?cached
-    health/service/db?index=1 health/service/web health/service/db?passing health/connect/db health/ingress/web
+    health/service/db?index=1 health/service/web health/service/db?passing health/connect/db
+    health/ingress/web
     health/service/none health/service/db?dc=none health/service/db?filter=Service.Port==1
     kv/a/b kv/a?recurse kv/?keys kv/none session/list session/info/{UNKNOWN} coordinate/node/ext
     query query/q/execute query/q/explain query/none/execute agent/service/own
