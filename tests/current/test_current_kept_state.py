@@ -141,7 +141,7 @@ def test_a_peering_keeps_new_servers_out_and_survives_in_a_voter(agents: Agents)
             lzma.compress(pack([log, states]))
         )
 
-    ready(alone).put("/v1/snapshot", peered)
+    ready(alone).put("/v1/snapshot?force", peered)
     assert alone.get("/v1/query/far/execute")["Nodes"] in (None, [])
     peer.config["datacenter"], peer.config["data_dir"] = "dc1", str(peer.path / "empty")
     peer.stop()

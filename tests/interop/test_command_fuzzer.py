@@ -355,7 +355,7 @@ def _rounds(
     start, requests = _with_rows(leader, base), _fields(is_current, of_requests=True)
     for number, rng in enumerate(seeds):
         if number % 5 == 0:
-            until(lambda: leader.request("PUT", "/v1/snapshot", start)[0] == 200)
+            until(lambda: leader.request("PUT", "/v1/snapshot?force", start)[0] == 200)
         for fields in rng.choices(rng.sample(requests, 10) + requests[:2], k=ROUND):
             sample, body = (
                 fields[0].sample,

@@ -198,9 +198,9 @@ class Client:
         """Writes the response of a GET to a file. Returns the headers by lower-case name."""
         return self._transfer("GET", path, self._read_query(query), None, out)
 
-    def upload(self, path: str, body: IO[bytes]) -> None:
+    def upload(self, path: str, body: IO[bytes], query: Query | None = None) -> None:
         """Sends a file with a PUT."""
-        self._transfer("PUT", path, self._write_query(None), body, None)
+        self._transfer("PUT", path, self._write_query(query), body, None)
 
     def _write_query(self, query: Query | None) -> dict[str, Any]:
         merged = dict(query or {})

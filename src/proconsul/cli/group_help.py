@@ -94,6 +94,10 @@ GROUP_HELP: dict[str, str] = {
   Explains how a call from one service to another travels, or why it fails.
 
       $ proconsul mesh why web api""",
+    "migrate": """
+  Checks a datacenter of Consul before its agents are replaced.
+
+      $ proconsul migrate check -config-dir /etc/consul.d""",
     "operator": """
   Manages the servers themselves. With ACLs this needs a token with permission for
   `operator`. Any agent of the datacenter can be asked.

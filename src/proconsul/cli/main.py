@@ -121,6 +121,7 @@ COMMANDS: dict[str, tuple[str, str]] = {
     "maint": (".maint:MAINT", "Controls node or service maintenance mode"),
     "members": (".members:COMMAND", "Lists the members of a cluster"),
     "mesh why": (".mesh_why:COMMAND", "Explains how a call travels, or why it fails"),
+    "migrate check": (".migrate.command:CHECK", "Says whether Consul can be replaced safely"),
     "monitor": (".monitor:MONITOR", "Stream logs from a Consul agent"),
     "operator autopilot get-config": (
         ".operator:GET_CONFIG",
@@ -190,6 +191,7 @@ GROUPS: dict[str, str] = {
     "federation": "Look at the federation of datacenters",
     "kv": "Interact with the key-value store",
     "mesh": "Look at calls between services",
+    "migrate": "Prepares the replacement of Consul",
     "operator": "Provides cluster-level tools for Consul operators",
     "operator autopilot": "Provides tools for modifying Autopilot configuration",
     "operator raft": "Provides cluster-level tools for Consul operators",

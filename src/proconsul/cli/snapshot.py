@@ -9,7 +9,7 @@ from pathlib import Path
 from proconsul.cli.client import Client
 from proconsul.cli.command import API_FLAGS, Command, connect, out
 from proconsul.cli.errors import CommandError, error_prefix, file_errors, os_reason
-from proconsul.config.goflags import Parsed, string_flag
+from proconsul.config.goflags import Parsed, bool_flag, string_flag
 
 _PATH = "/v1/snapshot"
 
@@ -82,7 +82,7 @@ def _restore(parsed: Parsed) -> int:
     with file_errors("Error opening snapshot file", path):
         file = path.open("rb")
     with file, error_prefix("Error restoring snapshot"):
-        client.upload(_PATH, file)
+        client.upload(_PATH, file, {"force": "true"} if parsed["force"] else None)
     out("Restored snapshot")
     return 0
 
@@ -119,5 +119,8 @@ Usage: proconsul snapshot restore [options] FILE
 
       $ proconsul snapshot restore backup.snap""",
     run=_restore,
-    flags=API_FLAGS,
+    flags=(
+        bool_flag("force", "Restore it even if it uses features that proconsul lacks."),
+        *API_FLAGS,
+    ),
 )

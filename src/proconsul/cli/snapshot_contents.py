@@ -27,7 +27,15 @@ from proconsul.util.naming import go_name
 from proconsul.wire.msgpack import unpack_large
 
 _NAMES = {int(type_): go_name(type_.name.lower().removesuffix("_set")) for type_ in MessageType}
-_NAMES[MessageType.KVS] = "KVS"
+_NAMES |= {
+    MessageType.KVS: "KVS",
+    MessageType.SERVICE_VIRTUAL_IP: "ServiceVirtualIP",
+    MessageType.FREE_VIRTUAL_IP: "FreeVirtualIP",
+    MessageType.PEERING_WRITE: "Peering",
+    MessageType.PEERING_TRUST_BUNDLE_WRITE: "PeeringTrustBundle",
+    MessageType.PEERING_SECRETS_WRITE: "PeeringSecret",
+    MessageType.RESOURCE_OPERATION: "Resource",
+}
 _Usage = dict[str, dict[str, Any]]
 """The rows of a table by their names, each with `Name`, `Sum` in bytes and `Count`."""
 

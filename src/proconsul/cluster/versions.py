@@ -7,7 +7,7 @@ the log. So a server whose entries we might be unable to apply may follow the lo
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from enum import StrEnum
 
 from proconsul.cluster.server_meta import ServerMeta
@@ -31,6 +31,17 @@ def _numbers(version: str) -> tuple[int, ...]:
     return tuple(map(int, found.groups())) if found else ()
 
 
+def version_in(tags: Mapping[str, str]) -> str:
+    """Returns the version in the Serf tags of an agent of Consul, with `+ent` for Enterprise."""
+    version = tags.get("build", "?").partition(":")[0]
+    return f"{version}+ent" if "ft_ns" in tags and "+ent" not in version else version
+
+
+def has_mesh_by_default(version: str) -> bool:
+    """Returns True if `connect.enabled` defaults to true in a version of Consul."""
+    return _numbers(version) >= (1, 14)
+
+
 def support_of(version: str) -> Support:
     """Classifies a version of Consul, such as `1.16.4`, or a `build` tag, such as `1.16.4+ent:abc`."""
     numbers = _numbers(version)
@@ -41,9 +52,12 @@ def support_of(version: str) -> Support:
 
 def level_of(server: ServerMeta) -> Level:
     """Returns the data model that a server understands."""
-    if server.is_proconsul:
-        return Level.PROCONSUL
-    numbers = _numbers(server.build)
+    return Level.PROCONSUL if server.is_proconsul else level_of_version(server.build)
+
+
+def level_of_version(version: str) -> Level:
+    """Returns the data model of a version of Consul."""
+    numbers = _numbers(version)
     if numbers >= (1, 16):
         return Level.CONSUL_1_16
     return Level.CONSUL_1_9 if numbers >= (1, 9) else Level.CONSUL_1_8

@@ -85,16 +85,14 @@ def check_supported(merged: Merged, warnings: list[str]) -> None:
 
     Adds warnings about ignored and old keys.
     """
-    given = [key for key in UNSUPPORTED if _is_enabled(merged.get(key))]
+    given = in_use(merged, UNSUPPORTED)
     if given:
         key, *others = given
         remedy = UNSUPPORTED[key]
         if others:
             remedy += f". Not supported either: {', '.join(others)}"
         raise merged.error(key, f"{key} is not supported yet", remedy)
-    idle = [
-        f"{key} ({why})" for key, why in WITHOUT_EFFECT.items() if _is_enabled(_value(merged, key))
-    ]
+    idle = [f"{key} ({WITHOUT_EFFECT[key]})" for key in in_use(merged, WITHOUT_EFFECT)]
     if idle:
         warnings.append(f"These settings have no effect: {', '.join(idle)}")
     for key, new in DEPRECATED.items():
@@ -103,6 +101,11 @@ def check_supported(merged: Merged, warnings: list[str]) -> None:
             warnings.append(f"The '{key}' field is deprecated. {hint}")
     if merged.get("disable_host_node_id") is False:
         warnings.append("disable_host_node_id = false has no effect: node IDs are always random")
+
+
+def in_use(merged: Merged, table: Mapping[str, str]) -> list[str]:
+    """Returns the keys of a table whose values request something."""
+    return [key for key in table if _is_enabled(_value(merged, key))]
 
 
 def _value(merged: Merged, key: str) -> Any:

@@ -12,7 +12,7 @@ from proconsul.domain.catalog import DIRECT, STRICT, NodeService
 from proconsul.domain.federation import FederationStateRequest
 from proconsul.domain.fields import Field, Tag, declared_fields
 from proconsul.domain.levels import Level
-from proconsul.util.unsupported import KINDS, asks_nothing, explain_field, explain_path
+from proconsul.util.unsupported import KINDS, NAMESPACES, asks_nothing, explain_field, explain_path
 
 _LACKING = {
     Level.CONSUL_1_8: Tag.AFTER_CONSUL_1_8 | Tag.AFTER_CONSUL_1_16,
@@ -61,8 +61,7 @@ def later_fields_in(value: Any, level: Level = Level.CONSUL_1_8) -> Iterator[str
 
 def unsupported_fields_in(value: Any) -> Iterator[str]:
     """Yields the dotted paths of the stored fields that ask for a feature that we lack."""
-    paths = _used_fields(value, Tag.KEPT)
-    return (path for path in paths if explain_field(path.rpartition(".")[2]))
+    return _used_fields(value, Tag.KEPT)
 
 
 def unsupported_in_service(service: NodeService) -> str:
@@ -98,8 +97,13 @@ def _is_used(field: Field, value: Any) -> bool:
 
 @cache
 def _fields_to_search(struct: type, tags: Tag) -> list[tuple[Field, bool]]:
+    def is_wanted(field: Field) -> bool:
+        if tags is Tag.KEPT:  # The community edition gives no meaning to namespaces either.
+            return explain_field(field.encode_name) not in ("", NAMESPACES)
+        return bool(tags & field.tags)
+
     fields = declared_fields(struct)
-    return [(f, bool(tags & f.tags)) for f in fields if tags & f.tags or _holds_structs(f.type)]
+    return [(f, is_wanted(f)) for f in fields if is_wanted(f) or _holds_structs(f.type)]
 
 
 @cache

@@ -9,7 +9,7 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import Annotated
 
-from msgspec import Raw, field
+from msgspec import UNSET, Raw, UnsetType, field
 
 from proconsul.domain.base import NIL, GoStruct, Int64, Uint64
 from proconsul.domain.fields import Tag
@@ -165,6 +165,8 @@ class SnapshotRequest(GoStruct, frozen=True, gc=False):
     token: str = ""
     allow_stale: bool = False
     op: int = SnapshotOp.SAVE
+    force: bool | UnsetType = UNSET
+    """Ours: restore even if something would lose its effect."""
 
 
 class SnapshotResponse(QueryMeta, frozen=True, gc=False):

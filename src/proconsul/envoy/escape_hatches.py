@@ -10,6 +10,7 @@ import importlib
 import json
 import pkgutil
 import re
+from collections.abc import Iterator
 from typing import Any
 
 from envoy.config.cluster.v3 import cluster_pb2
@@ -59,6 +60,17 @@ def parse_resource(settings: Settings, name: str) -> Any:
             f"remove transport_socket_matches from {name}, since they would replace mutual TLS"
         )
     return message
+
+
+def unreadable_resources(config: dict[str, Any]) -> Iterator[str]:
+    """Yields the names of the settings in a proxy's `Config` that `parse_resource` refuses."""
+    settings = Settings(config)
+    for name in _MESSAGES:
+        try:
+            if settings.text(name):
+                parse_resource(settings, name)
+        except ValueError:
+            yield name
 
 
 def _prepared(fields: dict[str, Any]) -> dict[str, Any]:

@@ -5,24 +5,37 @@ All functions only read. Those that return `Steps` visit every instance and chec
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import re
+from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import Any, NamedTuple
 
-from proconsul.domain.acl.types import ACLBindingRule, ACLToken
-from proconsul.domain.config_entries.kinds import ENTRY_TYPES
+from proconsul.domain.acl.types import ACLAuthMethod, ACLBindingRule, ACLToken
+from proconsul.domain.catalog import NodeService, RegisterRequest
+from proconsul.domain.config_entries.kinds import ENTRY_TYPES, ConfigEntry
 from proconsul.domain.config_entries.opaque import lacking_fields
+from proconsul.domain.errors import DomainError
 from proconsul.domain.later_use import later_fields_in, unsupported_fields_in
 from proconsul.domain.levels import Level
 from proconsul.domain.messages import MessageType
+from proconsul.domain.prepared_query import PreparedQuery
+from proconsul.domain.query_template import compile_template
 from proconsul.domain.system_metadata import KEY_PREFIX
+from proconsul.domain.unknown_fields import decode_whole
+from proconsul.domain.vault_config import parse_vault
 from proconsul.state import peerings
+from proconsul.state.restore import load, split_records
 from proconsul.state.table import METADATA, TABLES
 from proconsul.state.tables import Tables
 from proconsul.util import unsupported
-from proconsul.util.steps import Steps
+from proconsul.util.errors import ProconsulError
+from proconsul.util.steps import Steps, run_to_completion
 
 UNKNOWN = "proconsul does not know these kinds or fields, which a later version of Consul wrote"
 _KINDS_OF_1_16 = unsupported.KINDS.keys() - {"file-system-certificate"}
+_PROXY_DEFAULTS = ("proxy-defaults", "global")
+_DROPPED = re.compile(rb"SessionName|DestinationPort")
+"""Fields of missing features that the catalog does not keep. The search saves decoding most records twice."""
 _BIND_TYPES_OF_1_16 = frozenset({"service", "node", "role"})
 
 
@@ -35,23 +48,96 @@ class Ineffective(NamedTuple):
     """Sorted descriptions without secrets, such as `service-resolver/web: Redirect.Peer`."""
 
 
-def without_effect(t: Tables) -> Steps[list[Ineffective]]:
-    """Returns everything in a state that survives our snapshots but has no effect here, by feature."""
+def examine(chunks: Iterable[bytes]) -> tuple[Tables, list[Ineffective]]:
+    """Returns a snapshot's state without the KV store, and all that would lose its effect here.
+
+    It blocks for as long as a restore of these records. Raises `FsmError`.
+    """
+    dropped: list[tuple[str, str]] = []
+
+    def without_keys() -> Iterator[bytes]:
+        for records in split_records(chunks):
+            for record in records:
+                if record[0] == MessageType.REGISTER and _DROPPED.search(record):
+                    request, unknown = decode_whole(record[1:], RegisterRequest)
+                    dropped.extend(
+                        (feature, f"node/{request.node}: {path}")
+                        for path in lacking_fields(unknown)
+                        if (feature := unsupported.explain_path(path))
+                    )
+            yield b"".join(record for record in records if record[0] != MessageType.KVS)
+
+    tables, _ = load(without_keys())
+    return tables, run_to_completion(without_effect(tables, dropped))
+
+
+def without_effect(t: Tables, more: Iterable[tuple[str, str]] = ()) -> Steps[list[Ineffective]]:
+    """Returns all in a state that has no effect here, by feature. `more` has (feature, entry)."""
     found: dict[str, set[str]] = {}
-    for feature, entry in _kept_records(t):
+    for feature, entry in chain(more, _kept_records(t), _mesh_settings(t)):
         found.setdefault(feature, set()).add(entry)
     for name, row, unknown in _rows(t):
-        paths = {*unsupported_fields_in(row), *lacking_fields(unknown)}
-        for source in getattr(row, "sources", None) or ():
-            paths |= {"Sources.Peer"} if source.peer else set()
-            paths |= {"Sources.SamenessGroup"} if source.sameness_group else set()
-        for path in paths:
+        for path in (*unsupported_fields_in(row), *lacking_fields(unknown)):
             feature = unsupported.explain_path(path) or UNKNOWN
             found.setdefault(feature, set()).add(f"{name}: {path}")
-        if getattr(row, "kind", "") == "api-gateway":
-            found.setdefault(unsupported.API_GATEWAY, set()).add(name)
+        for feature, detail in _unsupported_values(t, row):
+            found.setdefault(feature, set()).add(f"{name}: {detail}")
         yield
     return [Ineffective(feature, sorted(entries)) for feature, entries in sorted(found.items())]
+
+
+def _unsupported_values(t: Tables, row: Any) -> Iterator[tuple[str, str]]:
+    """Yields (feature, detail) for the values that we lack in the fields that we have."""
+    match row:
+        case NodeService(kind="api-gateway"):
+            yield unsupported.API_GATEWAY, "Kind"
+        case NodeService(proxy=proxy) if proxy.mutual_tls_mode == "permissive":
+            # Consul's agents copy the mode of the defaults to the catalog.
+            keys = (("service-defaults", proxy.destination_service_name), _PROXY_DEFAULTS)
+            modes = (getattr(t.config_entries.get(key), "mutual_tls_mode", "") for key in keys)
+            if next(filter(None, modes), "") != "permissive":
+                yield unsupported.PROXY_TLS_MODE, "Proxy.MutualTLSMode"
+        case ACLAuthMethod(type=kind) if kind not in ("jwt", "kubernetes"):
+            yield unsupported.LOGINS, kind
+        case ConfigEntry(KIND="jwt-provider") if problem := next(row.problems(), ""):
+            yield unsupported.JWT_SETTINGS, problem
+        case PreparedQuery() if row.template.type:
+            try:
+                compile_template(row)
+            except DomainError:
+                yield unsupported.TEMPLATES, "Template"
+
+
+def _mesh_settings(t: Tables) -> Iterator[tuple[str, str]]:
+    for ca in t.ca_config.values():
+        if ca.provider == "vault":
+            try:
+                parse_vault(ca.config)
+            except ProconsulError as error:
+                yield unsupported.CA_PROVIDER, f"CA provider vault: {error}"
+        elif ca.provider not in ("", "consul"):
+            yield unsupported.CA_PROVIDER, f"CA provider {ca.provider}"
+    for name, config in proxy_configs(t):
+        if config.get(unsupported.COLLECTOR_SETTING):
+            yield unsupported.COLLECTOR, name
+    for node, services in t.services.items():
+        # Consul marks the nodes without an agent like this on Kubernetes and ECS.
+        if (t.nodes[node].meta or {}).get("synthetic-node") == "true":
+            proxies = (key for key, service in services.items() if service.kind)
+            yield from ((unsupported.DATAPLANE, f"service/{key} on {node}") for key in proxies)
+
+
+def proxy_configs(t: Tables) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yields (description, `Config`) of the proxy defaults, and of all proxies and their upstreams."""
+    if config := getattr(t.config_entries.get(_PROXY_DEFAULTS), "config", None):
+        yield "/".join(_PROXY_DEFAULTS), config
+    for node, services in t.services.items():
+        for key, row in services.items():
+            configs = (
+                row.proxy.config,
+                *(upstream.config for upstream in row.proxy.upstreams or ()),
+            )
+            yield from ((f"service/{key} on {node}", config) for config in configs if config)
 
 
 def _kept_records(t: Tables) -> Iterator[tuple[str, str]]:

@@ -24,6 +24,15 @@ DATAPLANE = (
     "consul-dataplane and the public gRPC services are not supported: "
     "run a client agent and `connect envoy`"
 )
+LOGINS = "Logins with AWS or in a browser are not supported: use an auth method of the type jwt"
+CA_PROVIDER = (
+    "This CA is not supported: change to the built-in one, or to Vault with a token or AppRole"
+)
+TEMPLATES = "Expressions in query templates are not supported: use variables and Template.Regexp"
+JWT_SETTINGS = "Some settings of JWT providers are not supported: change them"
+PROXY_TLS_MODE = "MutualTLSMode in a registration is not supported: set it in service-defaults"
+COLLECTOR = "The telemetry collector of HCP is not supported: use envoy_extra_stats_sinks_json"
+COLLECTOR_SETTING = "envoy_telemetry_collector_bind_socket_dir"
 
 KINDS = {
     "api-gateway": API_GATEWAY,

@@ -18,10 +18,10 @@ from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.envoy.api_v2 import translated, translated_cluster
 from proconsul.envoy.settings import Settings
 from proconsul.util.address import reachable_host
+from proconsul.util.unsupported import COLLECTOR_SETTING
 
 ADMIN_CLUSTER = "self_admin"
 _BACKEND_CLUSTER = "prometheus_backend"
-_COLLECTOR_SETTING = "envoy_telemetry_collector_bind_socket_dir"
 _UPSTREAM_PARTS = ("service", "namespace", "partition", "datacenter")
 _UPSTREAM = r"\.upstream\.({}\.{}\.{}\.{}\.)"
 _NAME_PARTS = (
@@ -47,9 +47,9 @@ def configured(
 
     `ready` is the host and port of a listener that serves only `/ready`.
     """
-    if settings.text(_COLLECTOR_SETTING):
+    if settings.text(COLLECTOR_SETTING):
         raise CommandError(
-            f"{_COLLECTOR_SETTING} is not supported: use envoy_extra_stats_sinks_json"
+            f"{COLLECTOR_SETTING} is not supported: use envoy_extra_stats_sinks_json"
         )
     document = dict(bootstrap.render())
     static = document["static_resources"]

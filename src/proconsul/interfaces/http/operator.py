@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 from functools import partial
 from typing import Any
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.domain.autopilot import ServerHealth
@@ -188,6 +189,7 @@ async def snapshot(api: HttpApi, req: ApiRequest) -> Response:
     request = SnapshotRequest(
         allow_stale=req.has("stale"),
         op=SnapshotOp.SAVE if saves else SnapshotOp.RESTORE,
+        force=(req.has("force") and req.first("force") in ("", "1", "true")) or UNSET,
         **api.write_options(req),
     )
     if not saves:

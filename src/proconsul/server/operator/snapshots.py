@@ -25,8 +25,7 @@ from proconsul.rpc.dialer import Dialer, HopError
 from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotRelay, serve
 from proconsul.runtime.workers import load
 from proconsul.state.errors import FsmError
-from proconsul.state.portability import unshareable
-from proconsul.state.restore import load as load_state
+from proconsul.state.portability import Ineffective, examine, unshareable
 from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import run_to_completion
 from proconsul.wire.raft import SNAPSHOT_VERSION
@@ -100,7 +99,7 @@ class Snapshots:
             raise DomainError(f'unrecognized snapshot op "{request.op}"')
         if request.allow_stale:
             raise DomainError("stale not allowed for restore")
-        await self._restore(body)
+        await self._restore(body, force=bool(request.force))
         return SnapshotResponse(), SnapshotBody(_nothing, lambda: None)
 
     async def _to_datacenter(
@@ -165,7 +164,7 @@ class Snapshots:
 
     # -- restoring
 
-    async def _restore(self, body: AsyncIterator[bytes]) -> None:
+    async def _restore(self, body: AsyncIterator[bytes], *, force: bool) -> None:
         await load(_ARCHIVES)
         from proconsul.raft.snapshot_archive import ArchiveError, read_archive
 
@@ -186,8 +185,7 @@ class Snapshots:
                 )
             if meta.version > SNAPSHOT_VERSION:
                 raise _failed(f"unsupported snapshot version {meta.version}")
-            if self._context.has_consul_servers():
-                await self._check_for_consul(state)
+            await self._check(state, force=force)
             state.seek(0)
             # The restore continues even if the caller disconnects, so it takes over the file.
             replacing = self._replace(meta, state, for_state.pop_all())
@@ -195,23 +193,36 @@ class Snapshots:
         if (failure := await asyncio.shield(work)) is not None:
             raise failure
 
-    async def _check_for_consul(self, state: BinaryIO) -> None:
-        """Refuses a snapshot that the Consul servers of this datacenter could not share with us."""
-        level = self._context.level()
+    async def _check(self, state: BinaryIO, *, force: bool) -> None:
+        """Refuses a snapshot that Consul's servers could not share, or that needs `force`."""
+        level, is_shared = self._context.level(), self._context.has_consul_servers()
 
-        def search() -> str:
+        def search() -> tuple[str, list[Ineffective]]:
             state.seek(0)
-            tables, _ = load_state(iter(lambda: state.read(READ_BYTES), b""))
-            return run_to_completion(unshareable(tables, level))
+            tables, ineffective = examine(iter(lambda: state.read(READ_BYTES), b""))
+            return run_to_completion(unshareable(tables, level)) if is_shared else "", ineffective
 
+        if force and not is_shared:
+            log.warning("restoring a snapshot without checking it for unsupported features")
+            return
         try:
-            found = await asyncio.to_thread(search)
+            found, ineffective = await asyncio.to_thread(search)
         except FsmError as error:
             raise _failed(f"failed to restore snapshot: {error}") from error
         if found:
             raise _failed(
                 f"the snapshot has {found}, which cannot be restored while this datacenter has servers "
                 f"of {level.label}: replace them with proconsul first"
+            )
+        if ineffective and not force:
+            features = "".join(
+                f"{feature} ({entries[0]!r:.200}, {len(entries)} in all). "
+                for feature, entries in ineffective
+            )
+            raise DomainError(
+                f"nothing was restored, because parts of the snapshot would lose their effect. {features}"
+                "`proconsul migrate check -snapshot FILE` lists them. To restore it anyway, send "
+                "`proconsul snapshot restore -force` or PUT /v1/snapshot?force to an agent of proconsul"
             )
 
     async def _replace(

@@ -1,0 +1,1 @@
+"""`migrate check`: whether a datacenter of Consul can become proconsul."""

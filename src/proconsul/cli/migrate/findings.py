@@ -1,0 +1,175 @@
+"""What `migrate check` concludes from versions, a snapshot and configuration files."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterable, Sequence
+from functools import partial
+from pathlib import Path
+from typing import BinaryIO
+
+from msgspec import Struct, field
+
+from proconsul.cluster.versions import Support, has_mesh_by_default, level_of_version, support_of
+from proconsul.config import support
+from proconsul.config.load import load_config
+from proconsul.config.merge import merge
+from proconsul.config.sources import ConfigSource, read_paths
+from proconsul.domain.levels import Level
+from proconsul.envoy.escape_hatches import unreadable_resources
+from proconsul.raft.snapshot_archive import read_archive
+from proconsul.state import peerings
+from proconsul.state.errors import FsmError
+from proconsul.state.portability import examine, proxy_configs, unshareable
+from proconsul.state.tables import Tables
+from proconsul.util.errors import ConfigError
+from proconsul.util.steps import run_to_completion
+from proconsul.util.unsupported import DATAPLANE
+
+PROCONSUL = "proconsul"
+"""Takes the place of the version of an agent that has been replaced already."""
+
+
+class Member(Struct, frozen=True):
+    name: str
+    version: str
+    role: str
+    """`server`, `client` or `remote server`."""
+
+    @property
+    def support(self) -> Support:
+        return Support.TESTED if self.version == PROCONSUL else support_of(self.version)
+
+
+class Findings(Struct):
+    """The result of all checks. It contains no secrets."""
+
+    members: list[Member] = field(default_factory=list)
+    missing: dict[str, set[str]] = field(default_factory=dict)
+    """The entries that use each feature that we lack."""
+    obstacles: list[str] = field(default_factory=list)
+    unchecked: list[str] = field(default_factory=list)
+    """What could not be read, and might be an obstacle."""
+    warnings: list[str] = field(default_factory=list)
+
+    @property
+    def verdict(self) -> str:
+        if self.missing or self.obstacles:
+            return "unsafe"
+        return "incomplete" if self.unchecked else "safe"
+
+    @property
+    def consul_servers(self) -> list[Member]:
+        return [m for m in self.members if m.role == "server" and m.version != PROCONSUL]
+
+    def _lacks(self, feature: str, entries: Iterable[str]) -> None:
+        self.missing.setdefault(feature, set()).update(entries)
+
+    def check_versions(self) -> None:
+        """Call it after `members` is complete."""
+        if not any(member.role == "server" for member in self.members):
+            self.unchecked.append("The versions of the servers are unknown")
+        for version in sorted({m.version for m in self.members if m.support is Support.REFUSED}):
+            self.obstacles.append(
+                f"Consul {version} is Enterprise or unknown to proconsul: move the data instead"
+            )
+
+    def check_snapshot(self, archive: BinaryIO) -> None:
+        """Without `members`, it takes them from the catalog. Raises `ArchiveError`, `OSError`."""
+        with tempfile.TemporaryFile() as state:
+            read_archive(archive, state)
+            state.seek(0)
+            try:
+                tables, ineffective = examine(iter(partial(state.read, 1 << 20), b""))
+            except FsmError as error:
+                self.obstacles.append(str(error))
+                return
+        for feature, entries in ineffective:
+            self._lacks(feature, entries)
+        self.members = self.members or _members_in(tables)
+        self._check_quorum(tables)
+        self._check_mesh(tables)
+
+    def _check_quorum(self, tables: Tables) -> None:
+        levels = (level_of_version(server.version) for server in self.consul_servers)
+        level = min(levels, default=Level.PROCONSUL)
+        if found := peerings.obstacle(tables):
+            self.obstacles.append(f"Our servers refuse to join while there is {found}: delete it")
+        elif level is not Level.PROCONSUL and (
+            found := run_to_completion(unshareable(tables, level))
+        ):
+            if level is Level.CONSUL_1_9:
+                self.obstacles.append(
+                    f"Upgrade to Consul 1.16 first, because the state has {found}"
+                )
+            else:
+                self.warnings.append(
+                    f"The way back is by snapshot only, because the state has {found}"
+                )
+
+    def _check_mesh(self, tables: Tables) -> None:
+        for node, services in tables.services.items():
+            has_agent = any(
+                c.check_id == "serfHealth" for c in tables.checks.get(node, {}).values()
+            )
+            proxies = [f"service/{key} on {node}" for key, row in services.items() if row.kind]
+            if proxies and not has_agent:
+                self._lacks(DATAPLANE, proxies)
+        for name, config in proxy_configs(tables):
+            for setting in unreadable_resources(config):
+                self.obstacles.append(
+                    f"{name} has an {setting} that today's Envoy cannot read: correct it"
+                )
+        for key, entry in tables.config_entries.items():
+            if problem := next(entry.problems(), ""):
+                self.warnings.append(f"{'/'.join(key)} could not be written again: {problem}")
+
+    def check_configuration(self, paths: Sequence[str]) -> None:
+        """Checks the files of one agent. Raises `OSError` if a path does not exist."""
+        merged = merge(self._read(paths))
+        refused = support.in_use(merged, support.UNSUPPORTED)
+        for key in refused:
+            self._lacks(support.UNSUPPORTED[key], [f"{key} in {merged.origin(key)}"])
+        for key in support.in_use(merged, support.WITHOUT_EFFECT):
+            self.warnings.append(f"The setting {key} has no effect: {support.WITHOUT_EFFECT[key]}")
+        if not paths:
+            self.warnings.append("No configuration files were checked: add -config-dir")
+        elif not refused:
+            flags = [f"-config-file={path}" for path in paths]
+            try:  # data_dir is often a flag in the unit file
+                load_config([*flags, f"-data-dir={merged.get('data_dir', '.')}"], to_run_here=False)
+            except ConfigError as error:
+                if str(error) not in self.obstacles:
+                    self.obstacles.append(str(error))
+        if merged.get("connect.enabled") is None and any(
+            has_mesh_by_default(server.version) for server in self.consul_servers
+        ):
+            is_server = merged.get("server") or merged.get("bootstrap_expect")
+            (self.obstacles if is_server else self.warnings).append(
+                "Set connect.enabled on the servers: its default is true in your Consul, and false here"
+            )
+
+    def _read(self, paths: Sequence[str]) -> list[ConfigSource]:
+        """Reads file by file, so that one error does not hide the others."""
+        sources: list[ConfigSource] = []
+        for path in map(Path, paths):
+            path.stat()
+            for file in sorted(filter(Path.is_file, path.iterdir())) if path.is_dir() else [path]:
+                try:
+                    sources += read_paths([str(file)], "", [])
+                except ConfigError as error:
+                    self.obstacles.append(str(error))
+        if paths and not sources:
+            self.unchecked.append(f"No .hcl or .json file could be read in {', '.join(paths)}")
+        return sources
+
+
+def _members_in(tables: Tables) -> list[Member]:
+    """Returns the servers, and the clients that note their version in the catalog."""
+    members = []
+    for key, node in tables.nodes.items():
+        if (server := tables.services.get(key, {}).get("consul")) is not None:
+            members.append(Member(node.node, (server.meta or {}).get("version", "?"), "server"))
+        elif version := (node.meta or {}).get("consul-version"):
+            members.append(Member(node.node, version, "client"))
+    return members

@@ -1,0 +1,95 @@
+"""`migrate check` against running servers of Consul, and the restore of what it finds."""
+
+from __future__ import annotations
+
+import json
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+from agent_support import OURS, THEIRS, AgentProcess, Agents, current, ready, until
+
+ROOT = "00000000-0000-4000-8000-000000000001"
+ACL = {"enabled": True, "default_policy": "deny", "tokens": {"master": ROOT, "default": ROOT}}
+
+
+def _check(agent: AgentProcess, *flags: str) -> tuple[int, Any]:
+    status, out, err = agent.cli(OURS, "migrate", "check", "-format=json", *flags)
+    assert not err
+    return status, json.loads(out)
+
+
+def _token(agent: AgentProcess, name: str, rules: str) -> str:
+    agent.put("/v1/acl/policy", {"Name": name, "Rules": rules})
+    return f"-token={agent.put('/v1/acl/token', {'Policies': [{'Name': name}]})['SecretID']}"
+
+
+def test_only_a_complete_view_is_safe(tmp_path: Path) -> None:
+    with closing(Agents(tmp_path)) as agents:
+        server = agents.server(current(), "s", acl=ACL, connect={"enabled": True})
+        client = agents.client(current(), "c", server, acl=ACL)
+        old = agents.server(THEIRS, "old", datacenter="dc2")
+        for agent in (server, old):
+            until(lambda a=agent: a.get("/v1/operator/autopilot/health"))
+        upstreams = [{"DestinationName": "db", "LocalBindPort": 9}]
+        sidecar = {"SidecarService": {"Proxy": {"Upstreams": upstreams}}}
+        ready(client).put(
+            "/v1/agent/service/register", {"Name": "web", "Port": 1, "Connect": sidecar}
+        )
+        for entry in (
+            {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}},
+            {"Kind": "service-defaults", "Protocol": "http"},
+            {"Kind": "service-resolver", "Failover": {"*": {"Datacenters": ["dc2"]}}},
+            {"Kind": "service-router", "Routes": [{"Destination": {"Service": "web"}}]},
+            {"Kind": "service-intentions", "Sources": [{"Name": "*", "Action": "deny"}]},
+            {"Kind": "terminating-gateway", "Name": "out", "Services": [{"Name": "x"}]},
+        ):
+            server.put("/v1/config", {"Name": "db", **entry})
+        server.put(f"/v1/agent/join/{old.address}?wan=1")
+        assert _check(old, f"-config-dir={old.path}")[0] == 0
+        status, report = _check(server, f"-config-dir={server.path}")
+        assert (status, report["Warnings"]) == (0, []), report
+        assert {name for row in report["Versions"] for name in row["Members"]} == {
+            "s",
+            "c",
+            "old.dc2",
+        }
+        assert _check(client)[0] == 3
+
+        reads = 'operator = "read" agent_prefix "" { policy = "read" } node "s" { policy = "read" }'
+        status, report = _check(server, _token(server, "some", reads + ' acl = "write"'))
+        assert status == 3
+        assert "ACLs hide 1 of the LAN members" in str(report["Unchecked"])
+        assert (
+            _check(server, _token(server, "all", reads.replace('node "s"', 'node_prefix ""')))[0]
+            == 3
+        )
+
+
+def test_missing_features_are_restored_only_by_force(tmp_path: Path) -> None:
+    with closing(Agents(tmp_path)) as agents:
+        consul, ours = agents.server(current(), "s", acl=ACL), agents.server(OURS, "o")
+        clients = [agents.client(OURS, "a", ours), agents.client(current(), "b", ours)]
+        config = {"BoundIAMPrincipalARNs": ["arn:aws:iam::1:role/r"]}
+        ready(consul).put("/v1/acl/auth-method", {"Name": "m", "Type": "aws-iam", "Config": config})
+        status, report = _check(consul)
+        assert status == 2
+        assert "m: aws-iam" in str(report["MissingFeatures"])
+
+        path = str(tmp_path / "s.snap")
+        consul.cli(current(), "snapshot", "save", path)
+        tables = [
+            consul.cli(p, "snapshot", "inspect", "-format=json", path) for p in (OURS, current())
+        ]
+        first, second = ({r["Name"]: r["Count"] for r in json.loads(t[1])["Stats"]} for t in tables)
+        assert first == second
+
+        ready(ours).put("/v1/kv/k", "1")
+        for client in map(ready, clients):
+            assert (
+                "would lose their effect" in client.cli(current(), "snapshot", "restore", path)[2]
+            )
+        assert ours.request("PUT", "/v1/snapshot?force=false", Path(path).read_bytes())[0] == 500
+        assert ours.get("/v1/kv/k")
+        assert clients[0].cli(OURS, "snapshot", "restore", "-force", path)[0] == 0
+        assert ours.request("GET", "/v1/kv/k")[0] == 404

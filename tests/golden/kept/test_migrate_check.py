@@ -1,0 +1,85 @@
+"""`migrate check`, `snapshot inspect` and a restore, with a recorded state of Consul 1.16.4."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import lzma
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+from replica_support import archive_of
+from server_support import running, server_config
+
+from proconsul.cli.main import main
+from proconsul.cli.migrate.findings import Findings, Member
+from proconsul.domain.errors import DomainError
+from proconsul.domain.operator import SnapshotOp, SnapshotRequest
+from proconsul.server.server import Server
+from proconsul.telemetry.metrics import Metrics
+from proconsul.testing.waiting import until
+from proconsul.util import unsupported
+from proconsul.wire.msgpack import unpack_large
+
+
+@pytest.fixture
+def snapshot(tmp_path: Path) -> Path:
+    history = Path(__file__).with_name("history.msgpack.xz").read_bytes()
+    path = tmp_path / "peered.snap"
+    path.write_bytes(archive_of(*unpack_large(lzma.decompress(history))[1][0]))
+    return path
+
+
+def test_state_and_files_are_reported(snapshot: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    snapshot.with_name("a.hcl").write_text('server = true\nsegment = "s"\naudit { enabled = true }')
+    snapshot.with_name("b.hcl").write_text(
+        'service { proxy { upstreams { destination_peer = "p" } } }'
+    )
+    flags = [f"-snapshot={snapshot}", f"-config-dir={snapshot.parent}", "-format=json"]
+    assert main(["migrate", "check", *flags]) == 2
+    report = json.loads(capsys.readouterr().out)
+    missing = {row["Feature"]: row["Entries"] for row in report["MissingFeatures"]}
+    assert "peering/east" in missing[unsupported.PEERING]
+    assert "service/web-sidecar-proxy on n1" in missing[unsupported.DATAPLANE]
+    assert [f"segment in {snapshot.with_name('a.hcl')}"] in missing.values()
+    assert ("1.16.4", "tested") in {(row["Version"], row["Support"]) for row in report["Versions"]}
+    for obstacle in ("the peering east", "destination_peer", "connect.enabled"):
+        assert obstacle in str(report["Obstacles"])
+    assert "audit has no effect" in str(report["Warnings"])
+
+
+@pytest.mark.parametrize(
+    ("version", "verdict"), [("1.20.1", "safe"), ("1.16.4+ent", "unsafe"), ("2.0.0", "unsafe")]
+)
+def test_the_versions_of_other_datacenters_count(version: str, verdict: str) -> None:
+    findings = Findings([Member("a", "1.16.4", "server"), Member("b", version, "remote server")])
+    findings.check_versions()
+    assert findings.verdict == verdict
+
+
+def test_inspect_names_all_records(snapshot: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["snapshot", "inspect", str(snapshot)]) == 0
+    table = capsys.readouterr().out
+    assert {"Peering", "PeeringSecret", "ServiceVirtualIP", "SystemMetadata"} <= set(table.split())
+    assert "Unknown" not in table
+
+
+def test_a_restore_needs_force(snapshot: Path) -> None:
+    data = snapshot.read_bytes()
+
+    async def body() -> AsyncIterator[bytes]:
+        yield data
+
+    async def run() -> None:
+        server = Server(server_config("s1"), Metrics())
+        async with running(server):
+            await until(lambda: server.ready_for_consistent_reads)
+            tables, restore = server.store.tables, server.snapshots.snapshot
+            with pytest.raises(DomainError, match=r"nothing was restored.*Cluster peering.*-force"):
+                await restore(SnapshotRequest(op=SnapshotOp.RESTORE), body())
+            assert server.store.tables is tables
+            await restore(SnapshotRequest(op=SnapshotOp.RESTORE, force=True), body())
+            assert "east" in server.store.tables.imported
+
+    asyncio.run(run())
