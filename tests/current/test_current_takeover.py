@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from agent_support import KEEP_DEAD, OURS, THEIRS, AgentProcess, Agents, current, ready, until
+from quorum_support import Cluster
 
 KEY = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="
 
@@ -91,3 +92,14 @@ def test_a_lone_server_keeps_its_files_and_does_not_start_empty(agents: Agents) 
     assert ready(agent).get("/v1/kv/k")
     assert set(agent.get("/v1/agent/services")) == {"web", "web-sidecar-proxy"}
     assert len(agent.get("/v1/agent/checks")) == 3
+
+
+def test_a_killed_voter_is_taken_over_under_our_leader(agents: Agents) -> None:
+    cluster = Cluster(agents, "coo")
+    cluster.led_by(ours=True)
+    server = cluster.servers[0]
+    server.put("/v1/kv/k", "1")
+    _become(server, OURS)
+    until(lambda: "took over from Consul" in server.log())
+    cluster.leader().stop()
+    until(lambda: server.get("/v1/kv/k?consistent"))

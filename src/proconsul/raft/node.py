@@ -177,6 +177,11 @@ class RaftNode:
         return None if core is None or self._engine.stopped else core.state.leader
 
     @property
+    def durable_index(self) -> int:
+        """The last entry that is on this server's disk."""
+        return self._engine.running().state.log.durable_index
+
+    @property
     def has_state(self) -> bool:
         """True if there is or was a log, a term or a snapshot. Such a server must not be bootstrapped."""
         state = self._engine.running().state

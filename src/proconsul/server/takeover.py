@@ -85,12 +85,12 @@ class Takeover:
 
     async def run(self, digest: str, declines_vote: Callable[[], bool]) -> None:
         """Returns once the server may vote. Raises `ProconsulError` with the remedy, or `OSError`."""
-        index = await self._wait_for_leader()
-        self._raft.refuses_connections = False
-        while self._raft.applied_index < index or declines_vote():  # noqa: ASYNC110 - it happens once
+        raft, index = self._raft, await self._wait_for_leader()
+        raft.refuses_connections = False
+        while min(raft.applied_index, raft.durable_index) < index or declines_vote():  # noqa: ASYNC110 - it happens once
             await asyncio.sleep(POLL_S)
         await asyncio.to_thread(tls_files.write, self._data_dir / BESIDE_CONSUL / _MARKER, digest)
-        self._raft.abstains = False
+        raft.abstains = False
         log.info("took over from Consul: index=%d", index)
 
     async def _wait_for_leader(self) -> int:
