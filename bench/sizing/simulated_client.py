@@ -66,7 +66,9 @@ class SimulatedClient:
         client = replace(
             build.client_config(config), identity=identity, rpc_source=address, data_dir=None
         )
-        with patch.multiple("proconsul.agent.client", **_SHARED):
+        position = Coordinate([0.001] * 8, 0.5, 0.0, 0.0001)
+        pool = SimpleNamespace(member_count=lambda: count, coordinate=lambda: position)
+        with patch.multiple("proconsul.agent.client", make_pool=lambda *_, **__: pool, **_SHARED):
             self._core = ClientCore(client, build.tls_config(config), _METRICS, CallLimit(_METRICS))
         self._settings = AgentSettings(identity, is_server=False, address=address)
         self._tokens, self._state = AgentTokens(), LocalState(name, update_interval_s=0)
@@ -93,9 +95,9 @@ class SimulatedClient:
         """Starts the watches and periodic work. `on_change` gets the delay of each change, in seconds."""
         for name in self.watched:
             group.create_task(self._watch(name, on_change))
-        position = Coordinate([0.001] * 8, 0.5, 0.0, 0.0001)
-        pool = SimpleNamespace(member_count=lambda: self._count, coordinate=lambda: position)
-        sender = CoordinateSender(self._settings, pool, self._core.call, _RNG, self._tokens)
+        sender = CoordinateSender(
+            self._settings, self._core.lan, self._core.call, _RNG, self._tokens
+        )
         group.create_task(sender.run())
         # In a datacenter that has run for long, the comparisons are spread evenly.
         mean_s = 1.5 * self._settings.anti_entropy_s * scale_factor(self._count)
