@@ -15,6 +15,7 @@ from weakref import WeakValueDictionary
 from msgspec import Struct
 
 from proconsul.domain.base import decode
+from proconsul.domain.options import DCSpecificRequest
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import etag as tags
 from proconsul.rpc.admission import decode_response
@@ -24,7 +25,7 @@ from proconsul.rpc.forward import Encoded, Forwarder
 from proconsul.rpc.limits import RequestLimits
 from proconsul.rpc.methods import METHODS
 from proconsul.rpc.table import Method, QueryT, ResponseT
-from proconsul.runtime.scheduler import throttle
+from proconsul.runtime.scheduler import checkpoint, throttle
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.recording import MetricsRecording, record_metrics
 from proconsul.util.errors import ProconsulError
@@ -138,13 +139,22 @@ class ConditionalReads:
     ) -> bool:
         if not dependencies.are_complete or len(body) > tags.REQUEST_BYTES_MAX:
             return False
-        if dependencies.request.allow_stale:  # the response also tells its age
+        request = dependencies.request
+        if request.allow_stale:  # the response also tells its age
             return False
-        counted = counted.only(_OF_READS)
-        key = dependencies.circumstances, dependencies.request.require_consistent, *counted.counters
-        family = self._families.setdefault(key, _Family(dependencies, counted))
+        counted, size = counted.only(_OF_READS), ENTRY_COST_BYTES + len(body)
+        key = dependencies.circumstances, request.require_consistent, *counted.counters
+        if (family := self._families.get(key)) is None:
+            # Only the route and the token are checked later, and other fields may take much memory.
+            dependencies.request = DCSpecificRequest(
+                datacenter=request.datacenter,
+                token=request.token,
+                require_consistent=request.require_consistent,
+            )
+            family = self._families[key] = _Family(dependencies, counted)
+            size += ENTRY_COST_BYTES
         entry = _Entry(family, dependencies.watch.is_current, dependencies.index)
-        self._entries.put(etag, entry, ENTRY_COST_BYTES + len(body))
+        self._entries.put(etag, entry, size)
         return True
 
     def _check(self, etag: bytes, entry: _Entry) -> bool:
@@ -169,6 +179,7 @@ class ConditionalReads:
                 except ProconsulError:
                     leads = False
                 for etag, entry, done in reads:
+                    await checkpoint()
                     done(leads and self._check(etag, entry))
         finally:
             self._is_verifying = False

@@ -20,7 +20,7 @@ from proconsul.rpc.limits import SharedLimits
 from proconsul.rpc.methods import WRITES
 from proconsul.rpc.server_session import MESSAGE_S, Dispatch, error_message, send_rest
 from proconsul.rpc.yamux.stream import YamuxStream
-from proconsul.runtime.scheduler import throttle
+from proconsul.runtime.scheduler import running_scheduler, throttle
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.address import host_port
@@ -53,7 +53,7 @@ class BatchServer:
         self._stream, self.peer, self._shared = stream, stream.peer, shared
         self._dispatch, self._confirm, self._metrics = dispatch, confirm, metrics
         self._outbox, self._decoder = Outbox(self._write), call_decoder()
-        self._scope = TaskScope("rpc-batch")
+        self._scope, self._scheduler = TaskScope("rpc-batch"), running_scheduler()
         self._calls: dict[int, asyncio.Task[None] | None] = {}
         """The calls without a final reply. None stands for one that waits for `confirm`."""
         self._cancelled: set[int] = set()
@@ -120,7 +120,13 @@ class BatchServer:
             raise WireError("too many calls")
         elif call.etag:
             self._calls[number] = None
-            self._confirm(call.etag, partial(self._continue, call))
+            done = partial(self._continue, call)
+            if self._scheduler.has_time():
+                self._confirm(call.etag, done)
+            else:
+                self._scheduler.defer(
+                    partial(self._confirm, call.etag, done), self.peer.address[:1]
+                )
         else:
             self._continue(call, is_current=False)
 
