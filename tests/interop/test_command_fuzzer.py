@@ -216,6 +216,7 @@ def test_every_command_type_that_consul_knows_has_a_sample() -> None:
     }
 
 
+@pytest.mark.timeout(1800 if _SECONDS else 300)
 def test_every_value_in_every_field_has_the_same_effect(
     follower: ConsulFollower, base: bytes
 ) -> None:
