@@ -32,7 +32,10 @@ from proconsul.config.model import AgentConfig
 from proconsul.domain.catalog import PASSING, HealthCheck, NodeService, Weights
 from proconsul.domain.coordinate import Coordinate
 from proconsul.domain.options import ServiceSpecificRequest
+from proconsul.net.stream import PushStream
 from proconsul.net.tls_config import TlsContexts
+from proconsul.rpc.dialer import Destination, Purpose
+from proconsul.rpc.direct_dialer import DirectDialer
 from proconsul.rpc.methods import HEALTH_SERVICE_NODES
 from proconsul.runtime.loops import LoopThread
 from proconsul.telemetry.metrics import Metrics
@@ -42,8 +45,8 @@ INSTANCES, WATCHES = 5, 10
 """Of each client. There are as many services as clients."""
 RETRY_S = 5.0
 """How long an application waits after its watch has failed, as Consul's `watch` does."""
-_SHARED = {"LoopThread": cache(LoopThread), "TlsContexts": cache(TlsContexts)}
-"""These are too costly to create for each client."""
+DIALS_MAX = 200
+"""This keeps the server busy. With more, this process would itself be too slow for the server's timeout."""
 _METRICS, _RNG = Metrics(), random.Random()
 
 
@@ -54,6 +57,27 @@ async def handshake_step(connection: ssl.SSLObject, *_: object) -> ssl.SSLError 
     except ssl.SSLError as error:
         return error
     return None
+
+
+@cache
+def _dials(_loop: asyncio.AbstractEventLoop) -> asyncio.Semaphore:
+    return asyncio.Semaphore(DIALS_MAX)
+
+
+class _QueuedDialer(DirectDialer):
+    async def dial(self, to: Destination, purpose: Purpose, deadline: float) -> PushStream:
+        loop = asyncio.get_running_loop()
+        timeout_s = deadline - loop.time()
+        async with _dials(loop):
+            return await super().dial(to, purpose, loop.time() + timeout_s)
+
+
+_SHARED = {
+    "LoopThread": cache(LoopThread),
+    "TlsContexts": cache(TlsContexts),
+    "DirectDialer": _QueuedDialer,
+}
+"""The parts of a `ClientCore` that one process cannot afford for each client."""
 
 
 class SimulatedClient:
