@@ -39,7 +39,7 @@ _CONDITIONAL = frozenset(
     if method.is_read and name.startswith(("KVS.", "Health.", "Catalog."))
 )
 """These reads depend only on the state, the request and the permissions. Tags of other calls are ignored."""
-_OF_READS = ("consul.rpc.", "consul.health.", "consul.catalog.")
+_OF_READS = tuple(f"consul.{part}." for part in ("rpc", "health", "catalog"))
 """The metrics in which a confirmed read counts like any other."""
 
 
