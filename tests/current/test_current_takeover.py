@@ -95,9 +95,9 @@ def test_a_lone_server_keeps_its_files_and_does_not_start_empty(agents: Agents) 
 
 
 def test_a_killed_voter_is_taken_over_under_our_leader(agents: Agents) -> None:
-    cluster = Cluster(agents, "coo")
+    cluster = Cluster(agents, "ooc")
     cluster.led_by(ours=True)
-    server = cluster.servers[0]
+    server = cluster.servers[2]
     server.put("/v1/kv/k", "1")
     _become(server, OURS)
     until(lambda: "took over from Consul" in server.log())
