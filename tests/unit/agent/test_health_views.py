@@ -4,85 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 from typing import Any
 
 import dnslib
 import pytest
-from http_in_memory import HttpInMemory
-from views_in_memory import ClientInMemory
+from views_in_memory import Client, nodes, scenario
 
 from proconsul.agent.views import health
-from proconsul.domain import catalog as c
 from proconsul.domain import subscriptions
-from proconsul.domain.acl import requests as r
-from proconsul.domain.acl import types as t
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.errors import AclNotFoundError, DomainError, NoLeaderError
-from proconsul.domain.messages import MessageType as Type
-from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.interfaces.dns.server import DnsServer
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.rpc.errors import DeadlineError
-from proconsul.runtime.scope import TaskScope
 from proconsul.server.streaming.endpoints import streaming
 from proconsul.server.streaming.publisher import EventPublisher, SubscriptionResetError
 from proconsul.server.streaming.topics import Subject, Topic
-from proconsul.testing import virtual_time
 from proconsul.util.errors import RemoteError
 from proconsul.wire.gotime import encode_time
 
-ID = "11111111-1111-1111-1111-111111111111"
 WEB = Subject(Topic.HEALTH, "web")
 STALE, CACHED = "/v1/health/service/web?stale", "/v1/health/service/web?cached"
-
-
-class Client(ClientInMemory):
-    """The token `app` may read the services `web*`. One instance of `web` is on `n1`."""
-
-    def __init__(self, scope: TaskScope) -> None:
-        super().__init__(HttpInMemory(acls=True), scope)
-        self.allow(nodes="")
-        self.set_token()
-        self.register("n1")
-
-    def allow(self, *, nodes: str) -> None:
-        rules = f'node_prefix "{nodes}" {{ policy = "read" }} service_prefix "web" {{ policy = "read" }}'
-        policy = t.ACLPolicy(id=ID, name="app", rules=rules)
-        self.server.apply(Type.ACL_POLICY_SET, r.ACLPolicyBatchSetRequest([policy]))
-
-    def set_token(self, **fields: Any) -> None:
-        token = t.ACLToken(accessor_id=ID, secret_id="app", policies=[t.ACLLink(ID)], **fields)
-        self.server.apply(Type.ACL_TOKEN_SET, r.ACLTokenBatchSetRequest([token]))
-
-    def register(self, node: str, service: str = "web", port: int = 80) -> None:
-        row = c.NodeService(id=service, service=service, port=port)
-        request = c.RegisterRequest(node=node, address=f"10.0.0.{node[1:]}", service=row)
-        self.server.apply(Type.REGISTER, request)
-
-    async def read(self, **fields: Any) -> c.IndexedCheckServiceNodes:
-        defaults = {"service_name": "web", "token": "app", "allow_stale": True}
-        return await self.views.read(ServiceSpecificRequest(**(defaults | fields)))
-
-    async def watch(self, **fields: Any) -> asyncio.Task[c.IndexedCheckServiceNodes]:
-        task = asyncio.create_task(self.read(min_query_index=(await self.read()).index, **fields))
-        await asyncio.sleep(3)
-        assert not task.done()
-        return task
-
-
-def nodes(response: c.IndexedCheckServiceNodes) -> list[str]:
-    return [row.node.node for row in response.nodes or ()]
-
-
-def scenario(test: Callable[[Client], Awaitable[None]]) -> Callable[[], None]:
-    async def main() -> None:
-        async with TaskScope("test") as scope:
-            await test(Client(scope))
-            assert not scope.restarts
-
-    return lambda: virtual_time.run(main())
 
 
 @scenario

@@ -23,6 +23,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.cross_dc import CALL_S
 from proconsul.rpc.table import Method, ResponseT
 from proconsul.runtime.budget import ByteBudget
+from proconsul.runtime.clients import BUSY
 from proconsul.runtime.scheduler import run_steps
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.errors import ProconsulError, RemoteError
@@ -38,6 +39,8 @@ SILENT_S = 3.0
 """A channel is given up once a heartbeat is this late, or a whole interval if that is longer."""
 MOVE_S, RETRY_S, REFUSED_S = 0.1, 0.5, 5.0
 """About how often a channel is opened at most: at another server, without a response, and after an error."""
+BUSY_AGE_NS = 30 * 10**9
+"""A view of this age is dropped if its server is busy. Otherwise `?cached` would take that for an outage."""
 
 
 class SendToServer(Protocol):
@@ -129,7 +132,12 @@ class ViewChannel:
         self.failures += 1
         self.is_refused = isinstance(error, RemoteError)
         for view in list(self.views.values()):
-            if s.UNSUPPORTED in str(error) or (self.is_refused and view.rows is None):
+            is_shut_out = BUSY in str(error) and self.age_ns(view) > BUSY_AGE_NS
+            if (
+                is_shut_out
+                or s.UNSUPPORTED in str(error)
+                or (self.is_refused and view.rows is None)
+            ):
                 self.remove(view)
             view.wake()
 

@@ -39,8 +39,8 @@ KEY_CHARS_MAX = 200
 """The limit for the datacenter, the service and the token together."""
 SWEEP_S, IDLE_S, SHORT_IDLE_S = 10.0, 1200.0, 60.0
 """An unread view expires after `IDLE_S`. The short time applies if it is empty, or capacity is scarce."""
-SNAPSHOT_S = 1.0
-"""How long a read that does not block waits for its view."""
+SNAPSHOT_S, WATCH_SNAPSHOT_S = 1.0, 5.0
+"""How long a read waits for the first rows of its view, and how long a blocking query does."""
 FAILURES_MAX = 2
 """A blocking query waits for its view until so many attempts to open a channel have failed."""
 _LIMITS, _RNG = BlockingLimits(), random.Random()
@@ -141,6 +141,8 @@ class HealthViews:
             deadline, failures = began + timeout_s, min(failures, channel.failures)
             if not view.is_live:
                 seen = view.rows if seen is None and view.index == known else seen
+                if view.rows is None:
+                    deadline = min(deadline, began + WATCH_SNAPSHOT_S)
                 if channel.failures >= failures + FAILURES_MAX:
                     break
             elif not request.allow_stale and (
@@ -159,7 +161,8 @@ class HealthViews:
                 break
             await view.wait(deadline)
         left_s = began + timeout_s - clock()
-        if seen is not None or left_s <= 0:  # the same index may have other rows now
+        # The same index may have other rows now. But a server that lags must get time to catch up.
+        if (seen is not None and view.index >= known) or left_s <= 0:
             request = replace(request, min_query_index=0)
         elif clock() - began >= AHEAD_S / 2:
             request = replace(request, max_query_time_ns=int(left_s * 1e9) + 1)

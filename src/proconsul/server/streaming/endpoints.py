@@ -23,6 +23,7 @@ from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.rpc import methods
 from proconsul.rpc.forward import Forwarding
 from proconsul.rpc.table import Call, Cost, Endpoint
+from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.clients import BUSY, BusyError
 from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.runtime.time_limit import TimeLimit
@@ -42,14 +43,14 @@ log = logging.getLogger("proconsul.server")
 
 CHANNELS_MAX = 32_768
 VIEWS_MAX = 262_144
-"""The limit for all channels together, including the views that no poll has subscribed yet."""
+"""The limit for all channels together, including views that are not subscribed yet. One address gets half."""
 CHANNEL_CHARS, VIEW_CHARS_MAX = 32, 256
 HEARTBEATS_PER_S = 250
 """With many channels, heartbeats become rarer, so that they use only a few percent of the CPU."""
 IDLE_S = 10.0
 """A channel is closed if the next poll takes this long to arrive, or up to twice as long."""
 RESPONSE_BYTES, RESPONSE_S = 128 * 1024, 0.5
-"""A response takes no more events once it has this size, or has taken this time."""
+"""The size and the time for the changes in a response, and again for its new subscriptions."""
 EVENT_S = 2.0
 """The time limit for one event. Its token may have to be resolved in another datacenter."""
 ENCODING_S = 5.0
@@ -59,12 +60,16 @@ ENCODING_S = 5.0
 class _Channel:
     """The subscriptions of one client agent."""
 
-    def __init__(self, publisher: EventPublisher) -> None:
+    def __init__(self, publisher: EventPublisher, host: str, admit: Callable[[], None]) -> None:
+        """`admit()` counts a new view against the rate limit, and may raise `DomainError`."""
+        self.host, self._admit = host, admit
         self._publisher, self._loop = publisher, asyncio.get_running_loop()
         self.views: dict[int, s.ViewRequest] = {}
         self._subscriptions: dict[int, Subscription] = {}
         self.pending = OrderedDict[int, float]()
         """The views that may have an event, and since when. The oldest is first."""
+        self._new = OrderedDict[int, float]()
+        """The views that are not subscribed yet. Their own queue keeps them from delaying changes."""
         self._woken: asyncio.Future[None] | None = None
         self.polls, self.heartbeat_s = 0, 0.0
         self.idle_since = self._loop.time()
@@ -72,10 +77,12 @@ class _Channel:
 
     def add(self, view: s.ViewRequest) -> None:
         if self.views.setdefault(view.id, view) is view:
-            self._mark(view.id)
+            self._new[view.id] = self._loop.time()
+            self._wake()
 
     def remove(self, view_id: int) -> None:
         self.views.pop(view_id, None)
+        self._new.pop(view_id, None)
         self._unsubscribe(view_id)
 
     def _unsubscribe(self, view_id: int) -> None:
@@ -95,23 +102,26 @@ class _Channel:
         """Waits for events until the next heartbeat."""
         deadline = self._loop.time() + self.heartbeat_s
         while True:
-            if not self.pending:
+            if not self.pending and not self._new:
                 self._woken = self._loop.create_future()
                 timer = self._loop.call_at(deadline, self._wake)
                 try:
                     await self._woken
                 finally:
                     timer.cancel()
-            if not self.pending:
+            if not self.pending and not self._new:
                 return []
-            if (events := await self._collect()) or self._loop.time() >= deadline:
+            events = await self._collect(self.pending)
+            if self._new:
+                events += await self._collect(self._new)
+            if events or self._loop.time() >= deadline:
                 return events
 
-    async def _collect(self) -> list[s.ViewEvent]:
+    async def _collect(self, queue: OrderedDict[int, float]) -> list[s.ViewEvent]:
         events, size, until = [], 0, self._loop.time() + RESPONSE_S
         with closing(TimeLimit(self._loop)) as limit:
-            while self.pending and size < RESPONSE_BYTES and self._loop.time() < until:
-                view = self.views[self.pending.popitem(last=False)[0]]
+            while queue and size < RESPONSE_BYTES and self._loop.time() < until:
+                view = self.views[queue.popitem(last=False)[0]]
                 try:
                     with limit.until(self._loop.time() + EVENT_S):
                         event = await self._next_event(view)
@@ -122,7 +132,7 @@ class _Channel:
                 if event is not None:
                     events.append(event)
                     size += sum(map(len, event.upserts or ()))
-                if len(self.pending) % 16 == 15:
+                if len(queue) % 16 == 15:
                     await checkpoint()
         return events
 
@@ -134,16 +144,18 @@ class _Channel:
                 return await self._poll(view.id, subscription)
             self._unsubscribe(view.id)
             digest = ""
+        elif not digest:
+            self._admit()
         subject = Subject(Topic.CONNECT if view.connect else Topic.HEALTH, view.service)
         subscription = await self._publisher.subscribe(subject, view.token)
         if self.views.get(view.id) is not view:
             subscription.close()
             return None
         self._subscriptions[view.id], subscription.wake = subscription, partial(self._mark, view.id)
+        if subject.hides_index(subscription.authorizer):
+            raise PermissionDeniedError  # proxies recognise a hidden service by the ordinary response
         event = await self._poll(view.id, subscription)
         assert event is not None  # the first one is a snapshot
-        if not event.upserts and subject.hides_index(subscription.authorizer):
-            raise PermissionDeniedError  # proxies recognise a hidden service by the ordinary response
         if digest and digest == s.digest_of(event.upserts or ()):
             return s.ViewEvent(view.id, s.ViewOp.DELTA, event.index)
         return event
@@ -183,7 +195,8 @@ class Channels:
     ) -> None:
         self._context, self._publisher, self._routes = context, publisher, routes
         self._channels: dict[str, _Channel] = {}
-        self._views = 0
+        self._opened, self._views = ByteBudget[str](CHANNELS_MAX), ByteBudget[str](VIEWS_MAX)
+        """They count channels and views by the caller's address."""
         self._clock = asyncio.get_running_loop().time
 
     async def change(self, request: s.ChannelRequest, _call: Call) -> bool:
@@ -193,20 +206,22 @@ class Channels:
         before, added = len(channel.views), request.subscribe or ()
         if any(len(view.service + view.token + view.digest) > VIEW_CHARS_MAX for view in added):
             raise DomainError(f"a subscription may have at most {VIEW_CHARS_MAX} characters")
-        if before + len(added) > 2 * s.VIEWS_MAX or self._views + len(added) > VIEWS_MAX:
+        if before + len(added) > 2 * s.VIEWS_MAX or (
+            added and not _has_share(self._views, channel.host, len(added))
+        ):
             raise BusyError(BUSY)
         for view_id in request.unsubscribe or ():
             channel.remove(view_id)
         for view in added:
             channel.add(view)
-        self._views += len(channel.views) - before
+        self._views.add(channel.host, len(channel.views) - before)
         return True
 
     async def poll(self, request: s.ChannelRequest, call: Call) -> s.ChannelEvents:
         """Returns the next events. A poll that fails or is abandoned closes its channel."""
         arrived, channel = self._clock(), self._channels.get(request.channel)
         if channel is None and request.min_query_index == 1:
-            channel = self._open(request.channel)
+            channel = self._open(request.channel, call.source)
         if (
             channel is None
             or channel.idle_since == math.inf
@@ -230,17 +245,21 @@ class Channels:
             True, events, *times_ns, *self._context.contact(), leader.node if leader else ""
         )
 
-    def _open(self, name: str) -> _Channel:
+    def _open(self, name: str, source: tuple[str, int] | None) -> _Channel:
         if len(name) != CHANNEL_CHARS:
             raise DomainError(f"the name of a channel must have {CHANNEL_CHARS} characters")
-        if len(self._channels) >= CHANNELS_MAX:
+        host = source[0] if source else ""
+        if not _has_share(self._opened, host, 1):
             raise BusyError(BUSY)
-        channel = self._channels[name] = _Channel(self._publisher)
+        self._opened.add(host, 1)
+        admit = partial(self._routes.request_limits.admit, methods.HEALTH_SERVICE_NODES, source)
+        channel = self._channels[name] = _Channel(self._publisher, host, admit)
         return channel
 
     def _close(self, name: str) -> None:
         channel = self._channels.pop(name)
-        self._views -= len(channel.views)
+        self._opened.add(channel.host, -1)
+        self._views.add(channel.host, -len(channel.views))
         for view_id in list(channel.views):
             channel.remove(view_id)
 
@@ -253,6 +272,11 @@ class Channels:
                     self._close(name)
                     await checkpoint()
             self._context.metrics.gauge("consul.streaming.subscriptions", self._publisher.count)
+
+
+def _has_share(budget: ByteBudget[str], host: str, count: int) -> bool:
+    """No address gets more than remains free, so that some is left for all others."""
+    return budget.held(host) + count <= budget.limit - budget.total
 
 
 def streaming(

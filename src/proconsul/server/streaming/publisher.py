@@ -21,6 +21,7 @@ from proconsul.domain.errors import DomainError, NoLeaderError
 from proconsul.rpc.blocking import next_change
 from proconsul.runtime.clients import BUSY, BusyError
 from proconsul.runtime.scheduler import checkpoint, run_steps
+from proconsul.runtime.scope import TaskScope
 from proconsul.server.streaming.topics import Subject
 from proconsul.state.store import Store
 from proconsul.state.watch import Watch
@@ -296,12 +297,32 @@ class EventPublisher:
 
     async def watch_tokens(self) -> None:
         """Wakes the subscriptions whose permissions have changed, until it is cancelled."""
-        while self._tokens.settings.enabled:
-            changes = self._store.acl.changes()
-            for token, authorizer in list(self._by_token):
-                if await self.authorizer_of(token) is not authorizer:
-                    for subscription in self._by_token.get((token, authorizer), ()):
-                        subscription.wake()
-                await checkpoint()
-            await asyncio.sleep(PAUSE_PER_TOKEN_S * len(self._by_token))
-            await next_change([changes], TOKEN_CHECK_S)
+        asking: asyncio.Task[None] | None = None
+        async with TaskScope("tokens") as scope:
+            while self._tokens.settings.enabled:
+                changes, unknown = self._store.acl.changes(), []
+                for key in list(self._by_token):
+                    try:
+                        if (present := self._tokens.known(key[0])) is None:
+                            unknown.append(key)
+                        else:
+                            self._wake_if_changed(key, present)
+                    except ProconsulError:
+                        self._wake_if_changed(key, None)
+                    await checkpoint()
+                # A slow primary datacenter must not delay the revocation of other tokens.
+                if unknown and (asking is None or asking.done()):
+                    asking = scope.spawn("resolve", self._check_unknown(unknown))
+                await asyncio.sleep(PAUSE_PER_TOKEN_S * len(self._by_token))
+                await next_change([changes], TOKEN_CHECK_S)
+
+    async def _check_unknown(self, keys: list[tuple[str, Authorizer]]) -> None:
+        for key in keys:
+            if key in self._by_token:
+                self._wake_if_changed(key, await self.authorizer_of(key[0]))
+            await checkpoint()
+
+    def _wake_if_changed(self, key: tuple[str, Authorizer], present: Authorizer | None) -> None:
+        if present is not key[1]:
+            for subscription in self._by_token.get(key, ()):
+                subscription.wake()
