@@ -18,13 +18,13 @@ from typing import Any
 import pytest
 from deployment_checks import acl_replication_tells_the_truth, leaf_chains
 from deployments import CURRENT, OURS
-from e2e_support import first_servers, leader_of, nothing_exchanged, status_shows
+from e2e_support import command, first_servers, leader_of, nothing_exchanged, settles, status_shows
 from meshed_federation import MeshedFederation, federation_spec
 from migration_load import Applications, Seen
 from migration_steps import replace
 
 from proconsul.testing.datacenters import proof
-from proconsul.testing.datacenters.spec import Software
+from proconsul.testing.datacenters.spec import Host, Software
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S, until
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
@@ -57,6 +57,8 @@ def test_a_used_federation_becomes_ours_and_goes_back(worlds: Worlds) -> None:
 def _migrate(federation: MeshedFederation, datacenter: str, software: Software) -> None:
     """Follows docs/migrating.md for one datacenter."""
     world = federation.world
+    if software is OURS:
+        settles(lambda: _check_says_safe(world, world.servers(datacenter)[0]))
     leader = leader_of(world, datacenter)
     followers = [server for server in world.servers(datacenter) if server is not leader]
     for host in [*followers, leader, *world.clients(datacenter), *world.gateways(datacenter)]:
@@ -76,6 +78,14 @@ def _migrate(federation: MeshedFederation, datacenter: str, software: Software) 
     for server in first_servers(world):
         if server.software is OURS:
             status_shows(world, server, 0)
+
+
+def _check_says_safe(world: World, server: Host) -> None:
+    assert world.spec.acl is not None
+    config = world.directory / server.label / "agent.json"
+    flags = f"-token={world.spec.acl.master}", f"-config-file={config}"
+    status, report = command(world, server, "migrate", "check", *flags)
+    assert status == 0, report
 
 
 @contextmanager
