@@ -9,6 +9,7 @@ import json
 import lzma
 import os
 import re
+import shutil
 from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
@@ -207,3 +208,34 @@ def test_consul_joins_once_it_can_store_the_state_and_either_one_leads(agents: A
         403,
         200,
     ]
+
+
+def test_consul_gets_the_whole_state_even_if_our_server_did_not_leave(agents: Agents) -> None:
+    leader = ready(agents.server(OURS, "leader", **COMMON))
+    join(agents, OURS, "other", leader)
+    replaced = join(agents, OURS, "replaced", leader)
+    until(lambda: len(voters(leader)) == 3)
+    leader.put("/v1/config", {"Kind": "mesh", "Meta": {"type": "one that Consul skips"}})
+    replaced.stop()
+    shutil.rmtree(replaced.path / "data/raft")
+    replaced.command = current()
+    replaced.start()
+    until(lambda: leader.log().count("added raft peer: node=replaced") == 2)
+    until(lambda: len(voters(leader)) == 3)
+    assert "replaced without `leave`" in leader.log()
+
+    target = replaced.get("/v1/agent/self")["Config"]["NodeID"]
+    until(lambda: post(leader, f"/v1/operator/raft/transfer-leader?id={target}"))
+    insist(replaced, "/v1/config", GATEWAY)
+    assert replaced.get("/v1/config/mesh/mesh")["Meta"]
+    assert leader.request("DELETE", "/v1/config/api-gateway/edge")[0] == 200
+    assert not replaced.get("/v1/config/api-gateway")
+
+
+def test_consul_restores_a_snapshot_with_our_own_kind(agents: Agents) -> None:
+    consul = agents.server(current(), "consul", **COMMON)
+    ours = ready(agents.server(OURS, "ours", **COMMON))
+    ours.put("/v1/config", {"Kind": "service-failover", "Name": "a", "Mode": "nearest"})
+    ours.put("/v1/kv/key", b"value")
+    ready(consul).put("/v1/snapshot", saved(ours))
+    assert until(lambda: consul.get("/v1/kv/key"))

@@ -19,7 +19,7 @@ from proconsul.runtime.channel import Channel, Overflow
 from proconsul.runtime.scheduler import checkpoint
 from proconsul.server.catalog import reconcile
 from proconsul.server.context import ServerContext
-from proconsul.server.operator.admission import admit
+from proconsul.server.operator.admission import Replacements, admit
 from proconsul.server.operator.raft_members import RaftMembers
 from proconsul.telemetry.timing import timed
 from proconsul.util.errors import ProconsulError
@@ -35,6 +35,7 @@ class MemberReconciler:
     def __init__(self, context: ServerContext, lan: GossipPool, raft: RaftNode) -> None:
         self._context, self._lan, self._raft = context, lan, raft
         self._raft_members = RaftMembers(context.config, raft, lan)
+        self._replacements = Replacements(context, raft, lan)
         self._changed: Channel[tuple[Member, bool]] = Channel(QUEUE_MEMBERS, Overflow.DROP_OLDEST)
         self._spellings = reconcile.Spellings()
 
@@ -114,6 +115,8 @@ class MemberReconciler:
         if not agent or member.tags.get("dc") != context.datacenter:
             log.warning("skipping reconcile of node: member=%s", member.name)
             return
+        if server := server_of(member):
+            await self._guarded(self._replacements.check, server)
         if reaped or member.status in (MemberStatus.LEFT, MemberStatus.LEAVING):
             if member.status is MemberStatus.LEAVING:
                 return
@@ -164,6 +167,7 @@ class MemberReconciler:
         meta = server_of(member)
         if meta is not None:
             await admit(context, self._raft, meta, self._raft_members.joined)
+            self._replacements.note(meta)
         if (request := reconcile.succeeded(member, context.store, context.datacenter)) is not None:
             log.info(
                 "member has a new node ID and takes over its name: member=%s old_id=%s id=%s",

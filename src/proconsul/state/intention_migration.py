@@ -37,7 +37,7 @@ _BEGUN = "intention-migration"
 
 
 class _Carrier(GoStruct, frozen=True, gc=False):
-    """Consul reads this as the row of system metadata that ends the migration."""
+    """Consul reads this as a row of system metadata, by default the one that ends the migration."""
 
     key: str = FORMAT_KEY
     value: str = FORMAT_ENTRIES
@@ -130,6 +130,15 @@ def _hidden(record: tuple[MessageType, bytes]) -> tuple[MessageType, bytes]:
             _Carrier(original=raw_bytes(bytes((type_,)) + body))
         )
     return record
+
+
+def hide_own_kind(record: tuple[MessageType, bytes]) -> tuple[MessageType, bytes]:
+    """Wraps the record of a `service-failover` entry, at which Consul's leader would panic in a restore."""
+    type_, body = record
+    if open_request(body)[1] != c.SERVICE_FAILOVER:
+        return record
+    carrier = _Carrier("dropped-kind", c.SERVICE_FAILOVER, raw_bytes(bytes((type_,)) + body))
+    return MessageType.SYSTEM_METADATA, encode(carrier)
 
 
 def original_record(record: bytes) -> bytes:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple, TypeVar, cast
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.domain import intention as ixn
@@ -153,6 +154,16 @@ class IntentionQueries:
         """Returns the entry of a destination. The case of letters does not matter."""
         entry = self._tables().config_entries.get(entry_key(SERVICE_INTENTIONS, destination))
         return cast("ServiceIntentionsConfigEntry | None", entry)
+
+    def peer_denials(self, destination: str) -> list[Intention]:
+        """Returns the sources in cluster peers that may not make every call, as plain denials."""
+        rows = (
+            intention_of(entry, source)
+            for entry in filter(None, map(self.entry, dict.fromkeys((destination, ixn.WILDCARD))))
+            for source in entry.sources or ()
+            if source.peer
+        )
+        return [replace(row, permissions=UNSET) for row in rows if row.action == ixn.DENY]
 
     def row_between(self, pair: Intention) -> Intention | None:
         """Returns the row with the same sides as `pair`, even if an entry hides it."""

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from proconsul.domain.acl.types import ACLAuthMethod, ACLBindingRule, ACLToken
 from proconsul.domain.catalog import NodeService, RegisterRequest
 from proconsul.domain.config_entries.kinds import ENTRY_TYPES, ConfigEntry
-from proconsul.domain.config_entries.opaque import lacking_fields
+from proconsul.domain.config_entries.opaque import OpaqueEntry, lacking_fields
 from proconsul.domain.errors import DomainError
 from proconsul.domain.later_use import later_fields_in, unsupported_fields_in
 from proconsul.domain.levels import Level
@@ -32,7 +32,6 @@ from proconsul.util.errors import ProconsulError
 from proconsul.util.steps import Steps, run_to_completion
 
 UNKNOWN = "proconsul does not know these kinds or fields, which a later version of Consul wrote"
-_KINDS_OF_1_16 = unsupported.KINDS.keys() - {"file-system-certificate"}
 _PROXY_DEFAULTS = ("proxy-defaults", "global")
 _DROPPED = re.compile(rb"SessionName|DestinationPort")
 """Fields of missing features that the catalog does not keep. The search saves decoding most records twice."""
@@ -176,7 +175,7 @@ def unshareable(t: Tables, level: Level) -> Steps[str]:
         if level < ENTRY_TYPES[kind].LEVEL:
             return f"the config entry {kind}/{name}"
     for kind, name in t.kept.get(MessageType.CONFIG_ENTRY, ()):
-        if level < Level.CONSUL_1_16 or kind not in _KINDS_OF_1_16:
+        if level < OpaqueEntry(kind).LEVEL:
             return f"the config entry {kind}/{name}"
     for record in t.kept:
         if level < Level.CONSUL_1_16 or record == MessageType.CENSUS:

@@ -23,7 +23,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.state import config_entries, kept, table
 from proconsul.state.catalog.indexes import for_current_snapshot
 from proconsul.state.chunking import ChunkAssembler
-from proconsul.state.intention_migration import adapt_records
+from proconsul.state.intention_migration import adapt_records, hide_own_kind
 from proconsul.state.read_snapshots import ReadSnapshot
 from proconsul.state.sorted_rows import SortedRows
 from proconsul.state.tables import NodeRows, Tables
@@ -100,7 +100,7 @@ def _records(
         _plain(MessageType.CONNECT_CA_PROVIDER_STATE, list(t.ca_provider_states.values())),
         _plain(MessageType.CONNECT_CA_CONFIG, list(t.ca_config.values())),
         # Consul would allocate virtual IPs for entries that follow the system metadata.
-        config_entries.dump(t),
+        map(hide_own_kind, config_entries.dump(t)),
         table.dump(t),
         _plain(MessageType.FEDERATION_STATE, states),
         kept.dump(t),

@@ -22,6 +22,7 @@ from proconsul.domain.levels import Level
 from proconsul.domain.mesh_requests import ServiceConfigRequest
 from proconsul.domain.messages import MessageType
 from proconsul.domain.txn import TxnCheckOp, TxnOp, TxnRequest
+from proconsul.state import kept, peerings
 from proconsul.state.errors import FsmError, StateError
 from proconsul.state.fsm import Fsm
 from proconsul.state.portability import unshareable, without_effect
@@ -29,7 +30,7 @@ from proconsul.util import unsupported
 from proconsul.util.errors import WireError
 from proconsul.util.steps import run_to_completion
 from proconsul.wire.msgpack import pack, unpack_large
-from proconsul.wire.protobuf import field
+from proconsul.wire.protobuf import field, read_fields
 from proconsul.wire.raft import decode_entry
 
 LOG, STATES = unpack_large(
@@ -98,6 +99,17 @@ def test_a_quorum_is_shared_only_if_the_state_allows_it() -> None:
     assert obstacle(fsm) == ""
     assert obstacle(fsm, Level.CONSUL_1_9) == "the config entry api-gateway/edge"
     assert obstacle(fsm, Level.CONSUL_1_8) == "the config entry service-intentions/web"
+
+
+def test_a_peering_that_the_peer_terminated_is_kept_but_not_active() -> None:
+    fsm = restored(PEERED)
+    before = dict(read_fields(kept.get(fsm.store.tables, MessageType.PEERING_WRITE, "east")))
+    for peering_id, active in (("other", ["east"]), (before[1], [])):
+        fsm.apply(1000, bytes([MessageType.PEERING_TERMINATE]) + field(1, peering_id))
+        fsm.restore(list(fsm.snapshot()))
+        assert peerings.active(fsm.store.tables) == active
+    after = dict(read_fields(kept.get(fsm.store.tables, MessageType.PEERING_WRITE, "east")))
+    assert after == before | {6: 6, 12: 1000}
 
 
 def test_agents_still_get_their_envoy_extensions() -> None:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import re
+from functools import partial
 from pathlib import Path
 
 import pytest
 from enrolment_support import ROOT, Cluster, applicant, with_primary
+from grpc_support import connected
 from promotion_support import federation
 
 from proconsul.cluster.enrolment import enrol
@@ -121,7 +123,16 @@ async def test_the_record_alone_revokes_all_access_until_a_new_invitation(cluste
     assert (len(plan.tokens), plan.invitations) == (len(enrolled.tokens), 2)
     assert any("proconsul tls ca rotate" in exposure.commands for exposure in plan.exposures)
 
-    await cluster.first.context.update_record(ROLES, lambda _: Roles(removals={"dc2": 1}))
+    grpc = partial(connected, cluster.first.config.rpc_advertise, server.network.dialer)
+    async with grpc() as client:
+        stream_id = await client.subscribe(1, "web", ROOT)
+        await client.snapshot(stream_id)
+        await cluster.first.context.update_record(ROLES, lambda _: Roles(removals={"dc2": 1}))
+        with pytest.raises((EOFError, ProconsulError)):
+            await client.snapshot(stream_id)
+    with pytest.raises((EOFError, ProconsulError)):
+        async with grpc() as client:
+            await client.snapshot(await client.subscribe(1, "web", ROOT))
     await until(lambda: not any(map(cluster.has_token, enrolled.tokens.values())))
     await until(lambda: not knows(cluster.first, "dc2"))
     assert all(map(cluster.has_token, cluster.initial_tokens.values()))

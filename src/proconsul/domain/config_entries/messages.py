@@ -35,7 +35,7 @@ from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.destination import DestinationConfig
 from proconsul.domain.config_entries.entry import ConfigEntryError
 from proconsul.domain.config_entries.forms import make
-from proconsul.domain.config_entries.opaque import OpaqueEntry, lacking_fields, opaque
+from proconsul.domain.config_entries.opaque import OpaqueEntry, lacking_fields, opaque, to_delete
 from proconsul.domain.config_entries.proxy_defaults import default_protocol
 from proconsul.domain.config_entries.service_defaults import protocol_of
 from proconsul.domain.decoding import (
@@ -44,6 +44,7 @@ from proconsul.domain.decoding import (
 from proconsul.domain.mesh_requests import PeeredServiceName, ServiceId
 from proconsul.domain.options import QueryMeta
 from proconsul.domain.unknown_fields import decode_whole
+from proconsul.util import unsupported
 from proconsul.util.errors import WireError
 from proconsul.wire import msgpack
 from proconsul.wire.msgpack_depth import count_values, cut_deep_values
@@ -136,6 +137,10 @@ class ConfigEntryRequest(SelfMarshalled, frozen=True, gc=False):
     def from_wire(cls, data: bytes | memoryview) -> Self:
         values = _Values(data)
         kind, body = values.string(), decode(values.raw(), _RequestBody)
+        if kind in unsupported.KINDS:  # they can only be deleted
+            head = decode(_struct(body.Entry), c.ConfigEntry)
+            entry = to_delete(kind, head.name, head.modify_index)
+            return cls(body.Op, body.Datacenter, entry, body.Token)
         entry, unknown = decode_whole(*_packed(kind, body.Entry))
         dropped = (path for path in lacking_fields(unknown) if not path.endswith("Partition"))
         return cls(body.Op, body.Datacenter, entry, body.Token, tuple(dropped))

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 from typing import Annotated, Any
 
+from msgspec.structs import replace
 from typing_extensions import override
 
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.base import encode
+from proconsul.domain.config_entries.forms import make
 from proconsul.domain.config_entries.kinds import ENTRY_TYPES, ConfigEntry
 from proconsul.domain.decoding import decode_large
 from proconsul.domain.fields import Tag
 from proconsul.domain.levels import Level
 from proconsul.domain.unknown_fields import Unknown, decode_whole, encode_whole, used_paths
+from proconsul.util import unsupported
 from proconsul.wire import msgpack
 
 OPAQUE_KINDS = (
@@ -19,6 +23,8 @@ OPAQUE_KINDS = (
     "sameness-group", "tcp-route",
 )  # fmt: skip
 """The kinds that Consul replicates and we only store. `exported-services` stay in the primary."""
+_KINDS_OF_1_16 = {*OPAQUE_KINDS, "exported-services"} - {"file-system-certificate"}
+"""Any other of the kinds that we lack stops its state machine."""
 _DERIVED = {"Hash", "Protocol"}
 """Consul computes these from the other fields."""
 _PER_DATACENTER = (b"CreateIndex", b"ModifyIndex", b"Hash", b"Status")
@@ -27,8 +33,6 @@ _PER_DATACENTER = (b"CreateIndex", b"ModifyIndex", b"Hash", b"Status")
 class OpaqueEntry(ConfigEntry, frozen=True, gc=False):
     """An entry as Consul encoded it. `reason` names the part that we lack."""
 
-    LEVEL = Level.CONSUL_1_16
-
     reason: str = ""
     struct: Annotated[bytes, Tag.NO_JSON] = b""
 
@@ -36,6 +40,12 @@ class OpaqueEntry(ConfigEntry, frozen=True, gc=False):
     @override
     def KIND(self) -> str:  # type: ignore[override]  # this class has entries of many kinds
         return self.kind
+
+    @property
+    @override
+    def LEVEL(self) -> Level:  # type: ignore[override]  # it depends on the kind
+        is_known = self.kind in ENTRY_TYPES or self.kind in _KINDS_OF_1_16
+        return Level.CONSUL_1_16 if is_known else Level.PROCONSUL
 
     @override
     def can_read(self, authorizer: Authorizer) -> bool:
@@ -76,3 +86,10 @@ def opaque(kind: str, struct: bytes, fields: list[str]) -> OpaqueEntry:
         create_index=head.create_index,
         modify_index=head.modify_index,
     )
+
+
+def to_delete(kind: str, name: str, modify_index: int) -> ConfigEntry:
+    """Returns the entry of a deletion, also for a kind that we only store. Raises `ConfigEntryError`."""
+    if kind in unsupported.KINDS:
+        return opaque(kind, encode(ConfigEntry(kind, name, modify_index=modify_index)), [])
+    return replace(make(kind, name), modify_index=modify_index)

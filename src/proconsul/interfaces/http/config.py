@@ -12,6 +12,7 @@ from proconsul.domain.config_entries.messages import (
     ConfigEntryResponse,
     IndexedConfigEntries,
 )
+from proconsul.domain.config_entries.opaque import to_delete
 from proconsul.domain.golang.parse import GoDecodeError, parse_json, with_floats
 from proconsul.domain.golang.weak_decode import WeakDecodeError
 from proconsul.domain.json_view import json_view
@@ -104,12 +105,11 @@ async def _delete(api: HttpApi, req: ApiRequest, kind: str, name: str | None) ->
     if name is None:
         raise HttpError(404, "Must provide both a kind and name to delete")
     try:
-        entry = make(kind, name)
+        entry = to_delete(kind, name, req.uint64("cas") if req.has("cas") else 0)
     except ConfigEntryError as error:
         raise bad_request(str(error)) from None
     if not req.has("cas"):
         await api.agent.rpc(methods.CONFIG_ENTRY_DELETE, _request(api, req, "", entry))
         return api.json(req, {})
-    entry = replace(entry, modify_index=req.uint64("cas"))
     out = await api.agent.rpc(methods.CONFIG_ENTRY_DELETE, _request(api, req, c.DELETE_CAS, entry))
     return api.json(req, out.deleted)

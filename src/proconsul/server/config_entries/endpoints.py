@@ -18,7 +18,7 @@ from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries import messages as ce
 from proconsul.domain.config_entries.entry import ConfigEntryError
 from proconsul.domain.config_entries.forms import make
-from proconsul.domain.config_entries.opaque import OpaqueEntry
+from proconsul.domain.config_entries.opaque import OpaqueEntry, to_delete
 from proconsul.domain.config_entries.resolve import resolve
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.intention_entries import for_consul
@@ -105,6 +105,8 @@ class ConfigEntries:
 
     def refuse_unreadable(self, request: ce.ConfigEntryRequest) -> ce.ConfigEntryRequest:
         """Refuses entries that Consul's servers cannot read. Followers do so too, since Consul may lead."""
+        if reason := unsupported.KINDS.get(request.entry.KIND):
+            raise RequestError(f"invalid config entry kind: {request.entry.KIND} - {reason}")
         for path in (*request.dropped, *unsupported_fields_in(request.entry)):
             reason = unsupported.explain_path(path) or "remove it"
             raise RequestError(f"proconsul does not have the field {path[:200]}: {reason}")
@@ -128,8 +130,10 @@ class ConfigEntries:
         """
         given, context = request.entry, self._context
         # The rest of the entry is not validated, and must therefore not reach the log.
-        entry = replace(make(given.KIND, given.name), modify_index=given.modify_index).normalize()
+        entry = to_delete(given.KIND, given.name, given.modify_index).normalize()
         request = replace(request, entry=entry)
+        if entry.kind in unsupported.KINDS:
+            return await self._delete_kept(request, call)
         self._require_write(entry, call)
         check_fit(context.store, make(entry.kind, entry.name))
         async with self._alone(entry):
@@ -143,6 +147,20 @@ class ConfigEntries:
                     return ce.ConfigEntryDeleteResponse(deleted=False)
             await commit_entry(context, replace(request, op=c.DELETE))
         return ce.ConfigEntryDeleteResponse()
+
+    async def _delete_kept(
+        self, request: ce.ConfigEntryRequest, call: Call
+    ) -> ce.ConfigEntryDeleteResponse:
+        """Deletes an entry that we only store, so that it does not return on the way back to Consul."""
+        require(call.authorizer.mesh_write())
+        if self._context.has_consul_servers():
+            raise RequestError(
+                f"only Consul updates what depends on {request.entry.kind} entries: let one of its "
+                "servers lead with `operator raft transfer-leader`, and try again"
+            )
+        op = c.DELETE_CAS if request.op == c.DELETE_CAS else c.DELETE
+        deleted = await commit_entry(self._context, replace(request, op=op))
+        return ce.ConfigEntryDeleteResponse(deleted or op == c.DELETE)
 
     async def get(self, request: m.ConfigEntryQuery, call: Call) -> ce.ConfigEntryResponse:
         if (

@@ -25,6 +25,7 @@ from proconsul.runtime.workers import compute
 from proconsul.server.acl.filtering import require
 from proconsul.server.config_entries.jwt_providers import require_providers, require_unused
 from proconsul.server.reads import RequestError
+from proconsul.state.errors import StateError
 from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
@@ -50,11 +51,18 @@ async def commit_entry(context: ServerContext, request: ConfigEntryRequest) -> A
     """Commits a change of an entry of any kind, in a command that cannot stop a server of Consul.
 
     The log must also suit a server that joins later, which may be Consul 1.8 until intentions are migrated.
+    Raises `StateError` if a server in Raft may have the entry, but would have to skip the command.
     """
-    level = context.level()
+    level, kind = context.level(), request.entry.KIND
+    needed = c.ENTRY_TYPES.get(kind, request.entry).LEVEL
+    if Level.CONSUL_1_8 < level < needed and kind != c.SERVICE_FAILOVER:
+        raise StateError(
+            f"proconsul cannot change {kind} entries beside a server of {level.label}: "
+            "let that server lead, or replace it"
+        )
     if level is Level.PROCONSUL:
         level = Level.CONSUL_1_16 if context.store.tables.intentions_migrated else Level.CONSUL_1_8
-    if level < c.ENTRY_TYPES.get(request.entry.KIND, request.entry).LEVEL:
+    if level < needed:
         return await context.apply(MessageType.SERVICE_INTENTIONS, request, may_ignore=True)
     return await context.apply(MessageType.CONFIG_ENTRY, request)
 

@@ -272,6 +272,9 @@ class Intentions:
                 matching = found.matching(match.type, entry)
                 if request.exact is None:
                     matching = list(map(_for_consul, matching))
+                    if match.type == ixn.MATCH_DESTINATION:
+                        # The proxy may have got the roots of a peer from a server of Consul.
+                        matching += self._context.store.intentions.peer_denials(entry.name)
                 matches.append(matching or None)
                 count += len(matches[-1] or ())
                 yield

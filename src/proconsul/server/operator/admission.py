@@ -13,12 +13,15 @@ from collections.abc import Awaitable, Callable, Iterable
 from proconsul.cluster.server_meta import ServerMeta
 from proconsul.cluster.versions import level_of, may_vote
 from proconsul.domain.levels import Level
+from proconsul.gossip.pool import GossipPool
 from proconsul.raft.core.membership import has_vote, voters
 from proconsul.raft.node import RaftNode
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.catalog import allocation
+from proconsul.server.catalog.reconcile import live_owner
 from proconsul.server.context import ServerContext
 from proconsul.server.intentions.migration import migrate_for
+from proconsul.server.operator.raft_members import CHANGE_S
 from proconsul.state import peerings
 from proconsul.state.portability import unshareable
 from proconsul.util.errors import ProconsulError
@@ -54,7 +57,7 @@ async def admit(
         if context.level() is Level.CONSUL_1_16:
             await allocation.enable(context)
         await migrate_for(context, [server])
-        if store.config_entries.had_later_kinds() or store.metadata.last_write():
+        if _has_own_entries(context):
             # The last snapshot may have what was deleted since, and Consul skips our own log entries.
             await raft.snapshot(keep_trailing=False)
         if store.metadata.has_records():
@@ -66,6 +69,48 @@ async def admit(
         await add(server)
     finally:
         context.joining_level = Level.PROCONSUL
+
+
+def _has_own_entries(context: ServerContext) -> bool:
+    store = context.store
+    return store.config_entries.had_later_kinds() or bool(store.metadata.last_write())
+
+
+class Replacements:
+    """Notices during one term that Consul has taken the place of a server of ours that did not leave.
+
+    Consul has then replayed our log without some entries or fields. Once it is out of Raft, `admit` treats
+    it as new, and it installs a snapshot.
+    """
+
+    def __init__(self, context: ServerContext, raft: RaftNode, lan: GossipPool) -> None:
+        self._context, self._raft, self._lan = context, raft, lan
+        self._ours: dict[str, str] = {}
+        """The names of the servers in Raft that last ran proconsul, by ID."""
+
+    def note(self, server: ServerMeta) -> None:
+        """Remembers a server of ours that is in Raft, and forgets those that no longer are."""
+        if server.is_proconsul:
+            self._ours[server.id] = server.name
+        ids = self._ours.keys() & {peer.id for peer in self._raft.configuration()[0].servers}
+        self._ours = {server_id: self._ours[server_id] for server_id in ids}
+
+    async def check(self, server: ServerMeta) -> None:
+        """Call this for each server in gossip, even a failed one. Raises `ProconsulError`."""
+        self.note(server)
+        if not server.is_proconsul and self._ours.get(server.id) == server.name:
+            if level_of(server) > Level.CONSUL_1_8 or _has_own_entries(self._context):
+                await self._remove(server)
+            del self._ours[server.id]
+
+    async def _remove(self, server: ServerMeta) -> None:
+        others = [peer for peer in voters(self._raft.configuration()[0]) if peer.id != server.id]
+        alive = [peer for peer in others if live_owner(peer.id, self._lan.members())]
+        problem = f"Consul replaced {server.name} without `leave`, and may lack a part of the state"
+        if 2 * len(alive) <= len(others):
+            raise ProconsulError(f"{problem}. The quorum needs it: start the failed servers")
+        log.warning("%s. It is removed from Raft, and joins as a new server", problem)
+        await self._raft.remove_server(server.id, asyncio.get_running_loop().time() + CHANGE_S)
 
 
 async def _fits(context: ServerContext, server: ServerMeta) -> bool:

@@ -1,0 +1,74 @@
+"""Servers in this process, of which some claim to be Consul 1.16 (ADR 25)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import pytest
+from msgspec.structs import replace
+from server_support import running, server_config
+
+from proconsul.domain.config_entries.forms import from_map
+from proconsul.domain.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.config_entries.opaque import to_delete
+from proconsul.domain.messages import MessageType
+from proconsul.domain.operator import DEFAULT_AUTOPILOT
+from proconsul.raft.core.membership import voters
+from proconsul.rpc import methods
+from proconsul.server.config_entries.intentions import commit_entry
+from proconsul.server.operator import admission, autopilot
+from proconsul.server.server import Server
+from proconsul.telemetry.metrics import Metrics
+from proconsul.testing.waiting import until
+from proconsul.util.errors import ProconsulError
+
+
+@asynccontextmanager
+async def two_voters() -> AsyncIterator[tuple[Server, Server]]:
+    settings = replace(DEFAULT_AUTOPILOT, server_stabilization_time_ns=0)
+    leader = Server(server_config("s1", bootstrap=True, autopilot=settings), Metrics())
+    other = Server(server_config("s2"), Metrics())
+    async with running(leader, other):
+        await until(lambda: len(voters(leader.raft.configuration()[0])) == 2)
+        yield leader, other
+
+
+async def become_consul(server: Server) -> None:
+    tags = {key: value for key, value in server.lan.local().tags.items() if key != "proconsul"}
+    await server.lan.set_tags(tags | {"build": "1.16.4:abc"})
+
+
+def change(op: str, kind: str) -> ConfigEntryRequest:
+    return ConfigEntryRequest(op, "dc1", to_delete(kind, "default", 0))
+
+
+def test_consul_in_the_place_of_our_voter_is_admitted_again_and_leads_while_services_are_exported(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(admission, "CHECK_S", 0.1)
+    monkeypatch.setattr(autopilot, "HEALTH_S", 0.2)
+
+    async def run() -> None:
+        async with two_voters() as (leader, other):
+            mesh = from_map({"Kind": "mesh", "ValidateClusters": True})
+            await leader.call(methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest("", "dc1", mesh))
+            await become_consul(other)
+            await until(lambda: len(leader.raft.configuration()[0].servers) == 1)
+            await leader.call(methods.CONFIG_ENTRY_DELETE, ConfigEntryRequest("", "dc1", mesh))
+            await until(lambda: len(voters(leader.raft.configuration()[0])) == 2)
+            await until(lambda: other.store.restored_index)
+
+            for op in ("upsert", "delete"):  # Consul 1.16 would stop at either
+                with pytest.raises(ProconsulError, match="beside a server of"):
+                    await commit_entry(leader.context, change(op, "file-system-certificate"))
+            with pytest.raises(ProconsulError, match="transfer-leader"):
+                await leader.call(methods.CONFIG_ENTRY_DELETE, change("", "tcp-route"))
+
+            await leader.context.apply(
+                MessageType.CONFIG_ENTRY, change("upsert", "exported-services")
+            )
+            await until(lambda: other.is_leader)
+
+    asyncio.run(run())
