@@ -91,10 +91,9 @@ class _Datacenters(FakeAgent):
     """Two datacenters, each of which tells its own usage."""
 
     async def rpc(self, method: Method, request: Any) -> Any:
-        if method == methods.CATALOG_LIST_DATACENTERS:
-            return ["dc1", "dc2"]
+        names = ["dc1", "dc2"] if request.is_global else [request.datacenter]
         found = ServiceUsage(nodes=3, connect_service_instances={"connect-proxy": 2})
-        return Usage(usage={request.datacenter: found}, **META)
+        return Usage(usage=dict.fromkeys(names, found), **META)
 
 
 def test_usage_of_one_datacenter_or_of_all() -> None:
