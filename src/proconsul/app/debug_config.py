@@ -241,7 +241,7 @@ def _servers(config: AgentConfig) -> dict[str, Any]:
             leader_lease_timeout_s="ConsulRaftLeaderLeaseTimeout",
             pre_vote="",
         ),
-        "ConnectEnabled": connect.enabled,
+        "ConnectEnabled": bool(connect.enabled),
         "ConnectMeshGatewayWANFederationEnabled": connect.enable_mesh_gateway_wan_federation,
         "ConnectCAProvider": connect.ca_provider,
         "ConnectCAConfig": without_secrets(connect.ca_config),

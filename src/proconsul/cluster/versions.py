@@ -37,11 +37,6 @@ def version_in(tags: Mapping[str, str]) -> str:
     return f"{version}+ent" if "ft_ns" in tags and "+ent" not in version else version
 
 
-def has_mesh_by_default(version: str) -> bool:
-    """Returns True if `connect.enabled` defaults to true in a version of Consul."""
-    return _numbers(version) >= (1, 14)
-
-
 def support_of(version: str) -> Support:
     """Classifies a version of Consul, such as `1.16.4`, or a `build` tag, such as `1.16.4+ent:abc`."""
     numbers = _numbers(version)

@@ -297,10 +297,11 @@ class Builder:
     def _connect(self) -> model.Connect:
         tree: Tree = self._m.get("connect", {})
         allow_tls = self._m.get("auto_encrypt", {}).get("allow_tls", False)
+        default = tree.get("enable_mesh_gateway_wan_federation") or None
         return section(
             model.Connect,
             tree.get,
-            enabled=tree.get("enabled", False) or allow_tls,
+            enabled=allow_tls or tree.get("enabled", default),
             ca_config={
                 k if k[:1].isupper() else _CA_KEYS.get(k) or go_name(k): v
                 for k, v in tree.get("ca_config", {}).items()

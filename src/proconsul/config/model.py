@@ -152,7 +152,8 @@ class Connect(Section, frozen=True):
     """`connect`: the service mesh and its certificate authority."""
 
     hidden: ClassVar = frozenset(["ca_config"])
-    enabled: bool
+    enabled: bool | None
+    """None if it is neither set nor implied by another setting."""
     enable_mesh_gateway_wan_federation: bool
     ca_provider: str
     ca_config: Mapping[str, Any]

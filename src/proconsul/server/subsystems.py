@@ -32,7 +32,7 @@ from proconsul.server.replication.endpoints import replication
 from proconsul.server.reports.endpoints import ReportRelay, reports
 from proconsul.server.sessions.endpoints import sessions
 from proconsul.server.streaming.endpoints import streaming
-from proconsul.server.subsystem import Subsystem
+from proconsul.server.subsystem import EnabledReplicators, Subsystem
 
 if TYPE_CHECKING:
     from proconsul.server.server import Server
@@ -65,9 +65,7 @@ def subsystems(server: Server) -> list[Subsystem]:
         prepared_queries(context, server.acl, datacenters),
         federation_states(context, server.federation_port),
     ]
-    replicators = {
-        kind: loop for subsystem in found for kind, loop in subsystem.replicators.items()
-    }
+    replicators = EnabledReplicators(found)
     relay, port = ReportRelay(context, network.router, server.routes), server.federation_port
     planner = Planner(context, network.gossip, server.routes, server.role_exchange, replicators)
     promotions = Promotions(

@@ -220,9 +220,14 @@ def test_federation_refuses(text: str, message: str) -> None:
         hcl(f"{FEDERATION} {text}")
 
 
+def test_an_unset_connect_enabled_is_not_false() -> None:
+    assert hcl("server = true").config.connect.enabled is None
+    assert hcl("server = true connect { enabled = false }").config.connect.enabled is False
+
+
 def test_federation_needs_connect() -> None:
     with pytest.raises(SettingError, match=r"requires 'connect.enabled=true'"):
-        hcl("server = true connect { enable_mesh_gateway_wan_federation = true }")
+        hcl("server = true connect { enabled = false enable_mesh_gateway_wan_federation = true }")
 
 
 def test_federation_accepted_in_a_secondary(tmp_path: Path) -> None:

@@ -184,7 +184,7 @@ class Persisted:
         return _read_all(self._services, StoredService, "service")
 
     def has_service(self, service_id: str) -> bool:
-        """Returns True if the service has a file, be it readable or not."""
+        """Returns True if the service has a file, even an unreadable one."""
         return self._services is not None and _path(self._services, service_id).exists()
 
     def checks(self) -> Iterator[StoredCheck]:

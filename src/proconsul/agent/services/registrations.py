@@ -309,7 +309,7 @@ class Registrations:
             if check.service_id and self._state.service(check.service_id) is None:
                 if not self._files.has_service(check.service_id):
                     self._files.forget_check(check_id)
-            elif how is None or how.script_args:  # Consul drops forbidden scripts too
+            elif how is None:
                 self._files.forget_check(check_id)
             else:  # without the check, its service would seem healthy
                 failed = msgspec.structs.replace(check, output=str(error))

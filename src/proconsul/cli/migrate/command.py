@@ -78,7 +78,10 @@ def _steps(findings: Findings) -> Iterable[str]:
     yield "Run `proconsul validate` on the configuration of every agent"
     yield "Run `consul snapshot save before-migration.snap`"
     if sum(member.role == "server" for member in findings.members) == 1:
-        yield "Start proconsul as a second server. Once it votes, run `consul leave` on the old one"
+        yield (
+            "Start proconsul as a second server, without bootstrap and bootstrap_expect. "
+            "Once it votes, run `consul leave` on the old one"
+        )
     else:
         yield (
             "On one server after the other, the leader last: run `consul leave`, start `proconsul agent` "

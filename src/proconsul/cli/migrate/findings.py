@@ -10,7 +10,7 @@ from typing import BinaryIO
 
 from msgspec import Struct, field
 
-from proconsul.cluster.versions import Support, has_mesh_by_default, level_of_version, support_of
+from proconsul.cluster.versions import Support, level_of_version, support_of
 from proconsul.config import support
 from proconsul.config.load import load_config
 from proconsul.config.merge import merge
@@ -141,13 +141,6 @@ class Findings(Struct):
             except ConfigError as error:
                 if str(error) not in self.obstacles:
                     self.obstacles.append(str(error))
-        if merged.get("connect.enabled") is None and any(
-            has_mesh_by_default(server.version) for server in self.consul_servers
-        ):
-            is_server = merged.get("server") or merged.get("bootstrap_expect")
-            (self.obstacles if is_server else self.warnings).append(
-                "Set connect.enabled on the servers: its default is true in your Consul, and false here"
-            )
 
     def _read(self, paths: Sequence[str]) -> list[ConfigSource]:
         """Reads file by file, so that one error does not hide the others."""

@@ -21,7 +21,7 @@ from proconsul.domain.nearest import RANKING
 from proconsul.rpc.table import Call
 from proconsul.server.acl.filtering import require
 from proconsul.server.config_entries.admission import require_for_entries
-from proconsul.server.context import ServerContext
+from proconsul.server.context import ServerContext, has_mesh
 from proconsul.server.query_cache import ScanResult
 from proconsul.server.reads import RequestError, Scanner, refuse
 from proconsul.state import virtual_ips
@@ -102,6 +102,8 @@ class DiscoveryChain:
 
     def refuse_if_disabled(self, request: DiscoveryChainRequest) -> DiscoveryChainRequest:
         """Refuses requests if Connect is disabled, before they are forwarded."""
-        if not self._context.config.connect_enabled:
+        context = self._context
+        # A follower may not have received the CA yet.
+        if not has_mesh(context) and (context.config.connect_enabled is False or context.is_leader):
             raise RequestError(CONNECT_DISABLED)
         return request

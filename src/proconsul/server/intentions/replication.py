@@ -39,6 +39,7 @@ from proconsul.rpc.blocking import next_change
 from proconsul.server.acl.replication import batches
 from proconsul.server.config_entries.intentions import commit_entry
 from proconsul.server.config_entries.replication import difference
+from proconsul.server.context import has_mesh
 from proconsul.server.intentions.migration import migrate
 from proconsul.state.errors import StateError
 from proconsul.state.intentions import Stored
@@ -62,14 +63,14 @@ RATE_LIMITS = RateLimits(rounds_per_s=30.0, applies_per_s=30.0)
 def write_datacenter(context: ServerContext) -> str:
     """Returns the primary if this datacenter copies its intentions; "" if they are written here."""
     identity = context.config.identity
-    if context.config.connect_enabled and not identity.is_primary:
+    if has_mesh(context) and not identity.is_primary:
         return identity.primary_datacenter
     return ""
 
 
 def replicator(context: ServerContext) -> Replicator | None:
     """Returns the loop for the leader of a secondary datacenter; None if intentions are not copied."""
-    if not context.config.connect_enabled:
+    if context.config.connect_enabled is False:
         return None
     replica = IntentionReplica(context)
     return Replicator(

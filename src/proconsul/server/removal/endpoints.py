@@ -97,7 +97,7 @@ class _Removals:
             tokens=tuple(row.token.accessor_id for row in tokens),
             invitations=sum(summarize(context, row).status == OPEN for row in invitations),
             unconfirmed=self._all_except(target, facts),
-            exposures=tuple(exposures(context.config)),
+            exposures=tuple(exposures(context)),
         )
 
     def _plan_undo(self, target: str) -> Removal:

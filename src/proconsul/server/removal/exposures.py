@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from proconsul.domain.removal import Exposure
-from proconsul.server.config import ServerConfig
+from proconsul.server.context import ServerContext, has_mesh
 
 
-def exposures(config: ServerConfig) -> Iterator[Exposure]:
+def exposures(context: ServerContext) -> Iterator[Exposure]:
     """Yields them in the order in which to close them, so that no old secret reveals a new one."""
+    config = context.config
     if not config.mesh_gateway_federation:
         yield Exposure(
             "A route to the servers. Gossip without gateways has no certificates and could reveal a new"
@@ -47,7 +48,7 @@ def exposures(config: ServerConfig) -> Iterator[Exposure]:
                 "proconsul keyring -remove OLD_KEY",
             ),
         )
-    if config.connect_enabled:
+    if has_mesh(context):
         yield Exposure(
             "A signing key of the mesh's CA, which can make identities for any datacenter. Replace the"
             " root in the primary. The old one stays trusted for twice the LeafCertTTL.",

@@ -14,7 +14,7 @@ from services_support import NODE, FakeCatalog, FakeClock, all_permissions, toke
 from proconsul.agent.config import AgentSettings
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.services.configured import ConfiguredDefinitions
-from proconsul.agent.services.persisted import NotKeptError
+from proconsul.agent.services.persisted import NotKeptError, Registration
 from proconsul.agent.services.registrations import Registrations
 from proconsul.cluster.identity import Identity
 from proconsul.domain import catalog as c
@@ -160,6 +160,20 @@ def test_damaged_files_are_passed_over(tmp_path: Path, caplog: pytest.LogCapture
     _with_agents(tmp_path, register, look)
     assert caplog.text.count("delete the file") == 2
     assert "cannot restore a check's state" in caplog.text
+
+
+def test_a_forbidden_script_is_critical_and_keeps_its_file(tmp_path: Path) -> None:
+    script = CheckType(script_args=("true",), interval_ns=10**9)
+    check = c.HealthCheck(check_id="script", name="script")
+
+    async def restore(agent: _Agent) -> None:
+        agent.registrations.restore()
+        await agent.registrations.flushed()
+        assert agent.state.checks()["script"].status == c.CRITICAL
+        assert agent.registrations.runner.spec("script") is None
+
+    Registration(None, tmp_path / "checks").keep(lambda files: files.check(check, script, ""))
+    _with_agents(tmp_path, restore, restore)
 
 
 def test_maintenance_survives_a_restart(tmp_path: Path) -> None:
