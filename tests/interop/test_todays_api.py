@@ -181,8 +181,9 @@ def test_metrics_are_streamed(agent: AgentProcess) -> None:
 
 @pytest.mark.parametrize("path", ["peerings", "exported-services", "config/api-gateway"])
 def test_lists_of_missing_features_are_empty_and_block(agent: AgentProcess, path: str) -> None:
+    index = agent.request("GET", f"/v1/{path}")[1]["X-Consul-Index"]
     started = time.monotonic()
-    assert agent.get(f"/v1/{path}?index=1&wait=60ms") == []
+    assert agent.get(f"/v1/{path}?index={index}&wait=60ms") == []
     assert time.monotonic() - started > 0.05
 
 

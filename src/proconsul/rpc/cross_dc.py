@@ -12,7 +12,9 @@ from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, Protocol
 
 from proconsul.domain import errors
+from proconsul.rpc import methods
 from proconsul.rpc.dialer import Destination
+from proconsul.rpc.leaderless import is_cut_off, servers_to_skip
 from proconsul.rpc.outages import SLOW_S, Outages
 from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.table import Method
@@ -87,7 +89,7 @@ class CrossDatacenter:
         for to in servers[:CROSS_DC_SERVERS_MAX]:
             try:
                 async with outages.fail_fast(to, blocks=blocks) if fails_fast else nullcontext():
-                    return await self._peers.send(to, method.name, body, deadline)
+                    response = await self._peers.send(to, method.name, body, deadline)
             except (ProconsulError, TimeoutError) as error:
                 if isinstance(error, RemoteError) and str(error) == errors.DEPOSED:
                     failure = error
@@ -102,7 +104,15 @@ class CrossDatacenter:
                 is_skipped = fails_fast and outages.error(datacenter) is not None
                 if is_skipped or not may_repeat(method, error):
                     break
+            else:
+                if method is methods.SUBSCRIPTION_POLL and is_cut_off(response):
+                    await self._move_on(servers, request.min_query_index)
+                return response
         raise failure
+
+    async def _move_on(self, servers: list[Destination], poll: int) -> None:
+        for to in servers[: await servers_to_skip(servers, poll, self._peers.send)]:
+            self._peers.failed_server(to)
 
     def _servers(self, datacenter: str) -> list[Destination]:
         """Returns at least one server, or raises `DomainError`."""

@@ -99,7 +99,7 @@ BURST_S = 10
 """Requests that were not made during this time may be made in a burst later."""
 _EXEMPT = ("Operator.", "Status.", "Subscription.")
 """Operators must be able to repair an overloaded cluster, and servers ask each other for their status.
-Channels count their new views instead: refusing a poll would turn all their reads into RPCs."""
+Channels do their own counting: refusing a heartbeat would turn all their reads into RPCs."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import io
 import json
 import lzma
 from collections.abc import AsyncIterator
@@ -17,6 +18,7 @@ from proconsul.cli.migrate.findings import Findings, Member
 from proconsul.domain.errors import DomainError
 from proconsul.domain.operator import SnapshotOp, SnapshotRequest
 from proconsul.server.server import Server
+from proconsul.state.fsm import Fsm
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util import unsupported
@@ -46,6 +48,7 @@ def test_state_and_files_are_reported(snapshot: Path, capsys: pytest.CaptureFixt
     assert ("1.16.4", "tested") in {(row["Version"], row["Support"]) for row in report["Versions"]}
     for obstacle in ("the peering east", "destination_peer"):
         assert obstacle in str(report["Obstacles"])
+    assert "virtual IPs" not in str(report["Warnings"])
     assert "audit has no effect" in str(report["Warnings"])
 
 
@@ -76,10 +79,19 @@ def test_a_restore_needs_force(snapshot: Path) -> None:
         async with running(server):
             await until(lambda: server.ready_for_consistent_reads)
             tables, restore = server.store.tables, server.snapshots.snapshot
-            with pytest.raises(DomainError, match=r"nothing was restored.*Cluster peering.*-force"):
+            with pytest.raises(
+                DomainError, match=r"nothing was restored.*Cluster peering.*way back.*-force"
+            ):
                 await restore(SnapshotRequest(op=SnapshotOp.RESTORE), body())
             assert server.store.tables is tables
             await restore(SnapshotRequest(op=SnapshotOp.RESTORE, force=True), body())
             assert "east" in server.store.tables.imported
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize("version", ["1.8.7", "1.16.4"])
+def test_a_current_consul_without_virtual_ips_gets_a_warning(version: str) -> None:
+    findings = Findings([Member("a", version, "server")])
+    findings.check_snapshot(io.BytesIO(archive_of(1, b"".join(Fsm().snapshot()))))
+    assert ("transfer-leader" in str(findings.warnings)) == (version == "1.16.4")

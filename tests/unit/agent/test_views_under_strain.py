@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -13,13 +14,14 @@ from proconsul.domain import catalog as c
 from proconsul.domain import subscriptions as s
 from proconsul.domain.acl.authorizer import NOBODY
 from proconsul.domain.acl.requests import ACLTokenBatchDeleteRequest
-from proconsul.domain.errors import AclNotFoundError
+from proconsul.domain.errors import AclNotFoundError, RetryElsewhereError
 from proconsul.domain.messages import MessageType as Type
+from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.limits import ENFORCING, Rates
 from proconsul.rpc.table import Call
 from proconsul.runtime.clients import BUSY, BusyError
-from proconsul.server.streaming import endpoints
+from proconsul.server.streaming import endpoints, forwarding
 from proconsul.server.streaming.topics import Subject, Topic
 from proconsul.util.errors import RemoteError
 
@@ -136,3 +138,71 @@ async def test_names_that_are_not_utf_8_do_not_break_the_channel(client: Client)
     client.register("n3")
     assert nodes(await watch) == ["n1", "n3"]
     assert not client.fetched
+
+
+@scenario
+async def test_cached_reads_have_the_age_of_a_server_without_a_leader(client: Client) -> None:
+    await client.read()
+    client.server.is_leader, client.server.age_ns = False, 60 * 10**9
+    await asyncio.sleep(2)
+    request = ServiceSpecificRequest(service_name="web", token="app")
+    found = await client.views.read_cached(request, None)
+    assert found is not None
+    assert found[1] == pytest.approx(60, abs=1.5)
+
+
+@scenario
+async def test_fake_digests_and_empty_requests_count_as_reads(client: Client) -> None:
+    routes: Any = client.server
+    channels = endpoints.Channels(routes.context, client.publisher, routes)
+    routes.request_limits.change(Rates(ENFORCING, read=1))
+    views = [s.ViewRequest(n, "web", token="app", digest="fake") for n in range(64)]
+    name, call = "a" * 32, Call(NOBODY, None)
+    request = s.ChannelRequest(channel=name, min_query_index=1, subscribe=views)
+    events = (await channels.poll(request, call)).events or ()
+    assert 0 < sum(event.op is not s.ViewOp.REFUSED for event in events) < 10
+    for channel, number in ((name, 9), ("b" * 32, 1), ("b" * 32, 2)):
+        for handler in (channels.poll, channels.change):
+            with pytest.raises(RetryElsewhereError):
+                await handler(s.ChannelRequest(channel=channel, min_query_index=number), call)
+    assert (await channels.poll(s.ChannelRequest(channel=name, min_query_index=2), call)).is_open
+
+
+@scenario
+async def test_unchanged_views_change_servers_within_a_low_rate_limit(client: Client) -> None:
+    for n in range(40):
+        client.register("n1", f"web{n}")
+        await client.read(service_name=f"web{n}")
+    client.server.request_limits.change(Rates(ENFORCING, read=1))
+    client.events.clear()
+    client.change_server()
+    await asyncio.sleep(3)
+    assert [event.op for event in client.events] == [s.ViewOp.DELTA] * 40
+
+
+@scenario
+async def test_a_forwarded_channel_ends_with_its_local_token(client: Client) -> None:
+    local = {"a", "b"}
+    routes: Any = SimpleNamespace(
+        is_local_token=local.__contains__, request_limits=client.server.request_limits
+    )
+    first, second = forwarding.ForwardedChannels(routes), forwarding.ForwardedChannels(routes)
+    remote = endpoints.Channels(client.server.context, client.publisher, routes)
+
+    async def poll(token: str, number: int, via: forwarding.ForwardedChannels = first) -> bool:
+        views = [s.ViewRequest(1, "web", token=token)] if number == 1 else None
+        request = s.ChannelRequest(channel=token * 32, min_query_index=number, subscribe=views)
+        return (await remote.poll(via.prepare(request), Call(NOBODY, None))).is_open
+
+    assert all([await poll(token, number) for number in (1, 2) for token in "ab"])
+    local.remove("a")
+    assert await poll("b", 3)
+    assert not await poll("a", 3)
+    assert not await poll("a", 3, second)
+    local.add("c")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(forwarding, "TOKENS_MAX", 2)
+        with pytest.raises(BusyError):
+            await poll("c", 1)
+        await asyncio.sleep(forwarding.FORGET_S)
+        assert await poll("c", 1)

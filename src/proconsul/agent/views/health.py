@@ -118,7 +118,8 @@ class HealthViews:
             view.authorizer = authorizer
             if view.index <= request.min_query_index:
                 return await self._watch(request, channel, view), None
-            response, age_s = await _respond(request, channel, view), 0.0
+            age_s = 0.0 if channel.known_leader else channel.age_ns(view) / 1e9
+            response = await _respond(request, channel, view)
         elif is_hit and authorizer is not None and view.authorizer is authorizer:
             age_ns = channel.age_ns(view)
             response, age_s = await _select(request, view, (False, age_ns)), age_ns / 1e9

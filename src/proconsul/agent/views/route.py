@@ -17,6 +17,7 @@ from proconsul.domain.base import encode
 from proconsul.domain.errors import NoServersError
 from proconsul.domain.subscriptions import UNSUPPORTED, ChannelEvents, ChannelRequest
 from proconsul.rpc.admission import decode_response
+from proconsul.rpc.leaderless import is_cut_off, servers_to_skip
 from proconsul.rpc.outcome import may_repeat
 from proconsul.rpc.pool import ConnectionPool
 from proconsul.rpc.table import Method, ResponseT
@@ -58,9 +59,18 @@ class ViewRoute:
                 self._router.failed(server)
             raise
         response = await decode_response(method, body)
-        if is_local and isinstance(response, ChannelEvents) and clock() >= self._avoids_until:
-            self._follow(response.leader)
+        if is_local and isinstance(response, ChannelEvents):
+            if clock() >= self._avoids_until:
+                self._follow(response.leader)
+            if not response.known_leader and is_cut_off(body):
+                await self._move_on(request.min_query_index)
         return response
+
+    async def _move_on(self, poll: int) -> None:
+        servers = self._router.servers(self._datacenter)
+        destinations = [server.destination for server in servers]
+        for server in servers[: await servers_to_skip(destinations, poll, self._pool.rpc)]:
+            self._router.failed(server)
 
     def _follow(self, leader: str) -> None:
         if not leader or self._members() > MEMBERS_MAX:

@@ -93,6 +93,12 @@ class Findings(Struct):
     def _check_quorum(self, tables: Tables) -> None:
         levels = (level_of_version(server.version) for server in self.consul_servers)
         level = min(levels, default=Level.PROCONSUL)
+        if level is Level.CONSUL_1_16 and not tables.has_current_rules:
+            self.warnings.append(
+                "Consul has not turned on virtual IPs, as with connect.enabled = false. Until one of our "
+                "servers has led, they apply its log as 1.8 does, and their blocking indexes differ: "
+                "let the first one lead with `operator raft transfer-leader -id ID`"
+            )
         if found := peerings.obstacle(tables):
             self.obstacles.append(f"Our servers refuse to join while there is {found}: delete it")
         elif level is not Level.PROCONSUL and (

@@ -235,8 +235,14 @@ class IndexedConfigEntries(_Response, frozen=True, gc=False):
         values = _Values(data)
         values.raw()  # the number of entries
         kind, body = values.string(), decode_large(values.raw(), _ListBody)
-        entries = (decode(*_packed(kind or _kind_in(raw), raw)) for raw in body.entries or ())
+        entries = (_listed(kind or _kind_in(raw), raw) for raw in body.entries or ())
         return cls(kind=kind, entries=tuple(entries), **_fields_of(body))
+
+
+def _listed(kind: str, raw: Raw) -> c.ConfigEntry:
+    if kind in unsupported.KINDS:
+        return opaque(kind, _struct(raw), [])
+    return decode(*_packed(kind, raw))
 
 
 class _Kind(GoStruct, frozen=True):

@@ -28,6 +28,8 @@ from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.runtime.scheduler import run_steps
 from proconsul.util import unsupported
+from proconsul.util.errors import ProconsulError
+from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
 
 
@@ -63,12 +65,8 @@ def config(api: HttpApi, req: ApiRequest) -> HandlerResult:
     kind, slash, name = req.rest.partition("/")
     if req.request.method == "DELETE":
         return _delete(api, req, kind, name if slash else None)
-    if reason := unsupported.KINDS.get(kind):
-        if slash:
-            raise HttpError(
-                404, f"Config entry not found for {go_quote(kind)} / {go_quote(name)} - {reason}"
-            )
-        return empty_list(api, req)
+    if kind in unsupported.KINDS:
+        return _kept(api, req, kind, name if slash else None)
     if not slash:
         return _filtered(api, req, kind) if req.first("filter") else _list(api, req, kind)
 
@@ -80,6 +78,31 @@ def config(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
     request = ConfigEntryQuery(kind=kind, name=name, **query_options(req, api.config))
     return api.query(methods.CONFIG_ENTRY_GET, request, render)
+
+
+async def _kept(api: HttpApi, req: ApiRequest, kind: str, name: str | None) -> Response:
+    """Entries of a kind that we lack cannot be rendered. An error names those that the token may read."""
+    reason, options = unsupported.KINDS[kind], query_options(req, api.config)
+    options.pop("filter", None)
+    try:
+        out = await api.agent.rpc(methods.CONFIG_ENTRY_LIST, ConfigEntryQuery(kind=kind, **options))
+    except ProconsulError as error:
+        if "invalid config entry kind" not in str(error):
+            raise
+        if name is None:  # this version of Consul cannot store the kind
+            return await empty_list(api, req)
+        out = IndexedConfigEntries()
+    found = [e.name for e in out.entries if name is None or go_lower(e.name) == go_lower(name)]
+    if found:
+        raise HttpError(
+            501,
+            f"{reason}. These {kind} entries are stored, but only an agent of Consul can show them: "
+            f"{', '.join(map(go_quote, found))}. `config delete` removes them",
+        )
+    if name is not None:
+        wanted = f"{go_quote(kind)} / {go_quote(name)}"
+        raise HttpError(404, f"Config entry not found for {wanted} - {reason}")
+    return api.json(req, [], api.meta(out))
 
 
 def _list(api: HttpApi, req: ApiRequest, kind: str) -> HandlerResult:

@@ -25,6 +25,7 @@ from proconsul.server.operator.raft_members import CHANGE_S
 from proconsul.state import peerings
 from proconsul.state.portability import unshareable
 from proconsul.util.errors import ProconsulError
+from proconsul.util.unsupported import PEERING_REMEDY
 from proconsul.wire.raft import RaftPeer
 
 log = logging.getLogger("proconsul.server")
@@ -115,10 +116,11 @@ class Replacements:
 
 async def _fits(context: ServerContext, server: ServerMeta) -> bool:
     if found := await run_steps(unshareable(context.store.tables, level_of(server))):
+        remedy = "Remove that, or replace the server with proconsul"
         log.error(
-            "Server %s runs Consul %s, with which we cannot share %s. It is not added to Raft. "
-            "Remove that, or replace the server with proconsul",
+            "Server %s runs Consul %s, with which we cannot share %s. It is not added to Raft. %s",
             server.name, server.build, found,
+            PEERING_REMEDY if peerings.active(context.store.tables) else remedy,
         )  # fmt: skip
     return not found
 

@@ -15,7 +15,6 @@ from contextlib import closing, suppress
 from functools import partial
 
 from msgspec import Raw
-from msgspec.structs import replace
 
 from proconsul.domain import subscriptions as s
 from proconsul.domain.base import encode
@@ -28,6 +27,7 @@ from proconsul.runtime.clients import BUSY, BusyError
 from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.runtime.time_limit import TimeLimit
 from proconsul.server.context import ServerContext
+from proconsul.server.streaming.forwarding import ForwardedChannels
 from proconsul.server.streaming.publisher import (
     Event,
     EventPublisher,
@@ -53,6 +53,8 @@ RESPONSE_BYTES, RESPONSE_S = 128 * 1024, 0.5
 """The size and the time for the changes in a response, and again for its new subscriptions."""
 EVENT_S = 2.0
 """The time limit for one event. Its token may have to be resolved in another datacenter."""
+RESUMED_PER_READ = 16
+"""So many unchanged views count as one read, because a client resumes all at each change of servers."""
 ENCODING_S = 5.0
 """How long encoded rows are kept for other subscribers."""
 
@@ -63,6 +65,7 @@ class _Channel:
     def __init__(self, publisher: EventPublisher, host: str, admit: Callable[[], None]) -> None:
         """`admit()` counts a new view against the rate limit, and may raise `DomainError`."""
         self.host, self._admit = host, admit
+        self._resumed = 0
         self._publisher, self._loop = publisher, asyncio.get_running_loop()
         self.views: dict[int, s.ViewRequest] = {}
         self._subscriptions: dict[int, Subscription] = {}
@@ -144,8 +147,10 @@ class _Channel:
                 return await self._poll(view.id, subscription)
             self._unsubscribe(view.id)
             digest = ""
-        elif not digest:
-            self._admit()
+        else:
+            if not digest or self._resumed % RESUMED_PER_READ == 0:
+                self._admit()
+            self._resumed += bool(digest)
         subject = Subject(Topic.CONNECT if view.connect else Topic.HEALTH, view.service)
         subscription = await self._publisher.subscribe(subject, view.token)
         if self.views.get(view.id) is not view:
@@ -156,8 +161,10 @@ class _Channel:
             raise PermissionDeniedError  # proxies recognise a hidden service by the ordinary response
         event = await self._poll(view.id, subscription)
         assert event is not None  # the first one is a snapshot
-        if digest and digest == s.digest_of(event.upserts or ()):
-            return s.ViewEvent(view.id, s.ViewOp.DELTA, event.index)
+        if digest:
+            if digest == s.digest_of(event.upserts or ()):
+                return s.ViewEvent(view.id, s.ViewOp.DELTA, event.index)
+            self._admit()
         return event
 
     async def _poll(self, view_id: int, subscription: Subscription) -> s.ViewEvent | None:
@@ -199,10 +206,19 @@ class Channels:
         """They count channels and views by the caller's address."""
         self._clock = asyncio.get_running_loop().time
 
-    async def change(self, request: s.ChannelRequest, _call: Call) -> bool:
+    def _admit(self, source: tuple[str, int] | None) -> None:
+        self._routes.request_limits.admit(methods.HEALTH_SERVICE_NODES, source)
+
+    async def change(self, request: s.ChannelRequest, call: Call) -> bool:
         """Adds and removes views. Returns False if the channel is unknown."""
-        if (channel := self._channels.get(request.channel)) is None:
-            return False
+        channel = self._channels.get(request.channel)
+        if channel is None or not (request.subscribe or request.unsubscribe):
+            self._admit(call.source)
+        else:
+            self._change(channel, request)
+        return channel is not None
+
+    def _change(self, channel: _Channel, request: s.ChannelRequest) -> None:
         before, added = len(channel.views), request.subscribe or ()
         if any(len(view.service + view.token + view.digest) > VIEW_CHARS_MAX for view in added):
             raise DomainError(f"a subscription may have at most {VIEW_CHARS_MAX} characters")
@@ -215,7 +231,6 @@ class Channels:
         for view in added:
             channel.add(view)
         self._views.add(channel.host, len(channel.views) - before)
-        return True
 
     async def poll(self, request: s.ChannelRequest, call: Call) -> s.ChannelEvents:
         """Returns the next events. A poll that fails or is abandoned closes its channel."""
@@ -227,10 +242,11 @@ class Channels:
             or channel.idle_since == math.inf
             or request.min_query_index != channel.polls + 1
         ):
+            self._admit(call.source)
             return s.ChannelEvents(is_open=False)
         channel.polls, channel.idle_since = channel.polls + 1, math.inf
         try:
-            await self.change(request, call)
+            self._change(channel, request)
             events = await channel.next_events()
         except BaseException:
             self._close(request.channel)
@@ -246,13 +262,14 @@ class Channels:
         )
 
     def _open(self, name: str, source: tuple[str, int] | None) -> _Channel:
+        self._admit(source)
         if len(name) != CHANNEL_CHARS:
             raise DomainError(f"the name of a channel must have {CHANNEL_CHARS} characters")
         host = source[0] if source else ""
         if not _has_share(self._opened, host, 1):
             raise BusyError(BUSY)
         self._opened.add(host, 1)
-        admit = partial(self._routes.request_limits.admit, methods.HEALTH_SERVICE_NODES, source)
+        admit = partial(self._admit, source)
         channel = self._channels[name] = _Channel(self._publisher, host, admit)
         return channel
 
@@ -292,14 +309,9 @@ def streaming(
             return request
         if not has_channels(request.datacenter):
             raise DomainError(s.UNSUPPORTED)
-        if not request.subscribe:
-            return request
-        # As for other calls, local tokens do not leave their datacenter.
-        is_local = routes.is_local_token
-        views = [replace(v, token="") if is_local(v.token) else v for v in request.subscribe]
-        return replace(request, subscribe=views)
+        return forwarded.prepare(request)
 
-    channels = Channels(context, publisher, routes)
+    channels, forwarded = Channels(context, publisher, routes), ForwardedChannels(routes)
     return Subsystem(
         [
             Endpoint(

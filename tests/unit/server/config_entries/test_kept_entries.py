@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 from enrolment_support import ROOT, Cluster, with_primary
+from http_in_memory import HttpInMemory
 
 from proconsul.domain import mesh_requests as m
+from proconsul.domain.acl.requests import ACLTokenBatchSetRequest
+from proconsul.domain.acl.types import ACLToken
 from proconsul.domain.config_entries import kinds as c
-from proconsul.domain.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.config_entries.messages import ConfigEntryRequest, IndexedConfigEntries
 from proconsul.domain.config_entries.opaque import to_delete
 from proconsul.domain.messages import MessageType, encode_command
 from proconsul.rpc import methods
@@ -63,3 +68,23 @@ def test_our_own_kind_survives_a_snapshot_in_a_record_that_cannot_stop_consul() 
     fsm.restore(chunks)
     assert fsm.store.config_entries.find(c.SERVICE_FAILOVER, "web")
     assert not fsm.store.metadata.has_rows()
+
+
+@pytest.mark.parametrize(("acls", "statuses"), [(False, [501, 501, 404]), (True, [200, 404, 404])])
+def test_kept_entries_are_named_to_their_readers(acls: bool, statuses: list[int]) -> None:
+    kind = "inline-certificate"
+    entry, path = to_delete(kind, "edge", 0), f"/v1/config/{kind}"
+
+    async def run() -> None:
+        server = HttpInMemory(acls=acls, has_all_reads=True)
+        token = ACLToken(accessor_id="11111111-1111-1111-1111-111111111111", secret_id="app")
+        server.apply(MessageType.ACL_TOKEN_SET, ACLTokenBatchSetRequest([token]))
+        assert (await server.ask(path, "app")).body.strip() == b"[]"
+        server.apply(MessageType.CONFIG_ENTRY, ConfigEntryRequest(c.UPSERT, "dc1", entry))
+        responses = [await server.ask(path + name, "app") for name in ("", "/edge", "/other")]
+        assert [response.status for response in responses] == statuses
+        assert (b"edge" in responses[0].body) != acls
+
+    asyncio.run(run())
+    listed = IndexedConfigEntries(kind=kind, entries=(entry,))
+    assert IndexedConfigEntries.from_wire(listed.to_wire()) == listed
