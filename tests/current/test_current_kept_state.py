@@ -228,6 +228,8 @@ def test_consul_gets_the_whole_state_even_if_our_server_did_not_leave(agents: Ag
     until(lambda: post(leader, f"/v1/operator/raft/transfer-leader?id={target}"))
     insist(replaced, "/v1/config", GATEWAY)
     assert replaced.get("/v1/config/mesh/mesh")["Meta"]
+    status, _, message = leader.request("GET", "/v1/config/api-gateway")
+    assert (status, b"edge" in message) == (501, True)
     assert leader.request("DELETE", "/v1/config/api-gateway/edge")[0] == 200
     assert not replaced.get("/v1/config/api-gateway")
 
