@@ -58,6 +58,7 @@ class RaftInMemory:
 
     leader = ("i", "127.0.0.1:8300")
     last_index, last_term, last_contact_s = 3, 1, 0.0
+    abstains = False
 
     def __init__(self) -> None:
         self.refuses = False

@@ -13,7 +13,7 @@ from proconsul.server.fsm import RaftFsm
 from proconsul.state.errors import FsmError
 from proconsul.wire.raft import RaftPeer, Suffrage
 
-UNKNOWN = b"\x63\x80"
+UNKNOWN = b"\x3f\x80"
 
 
 def _member(path: Path) -> Member:
@@ -35,7 +35,7 @@ def test_it_stops_with_an_error_that_says_what_to_do(tmp_path: Path) -> None:
             await member.node.apply(UNKNOWN, soon())
         (failure,) = member.failures
         assert isinstance(failure.__cause__, FsmError)
-        assert "has unknown type 99: upgrade this server" in str(failure)
+        assert "has unknown type 63: upgrade this server" in str(failure)
         assert not member.node.is_leader
         await member.stop()
 
@@ -46,7 +46,7 @@ def test_it_stops_with_an_error_that_says_what_to_do(tmp_path: Path) -> None:
         async with asyncio.timeout(10):
             while not again.failures:  # noqa: ASYNC110 - there is no event
                 await asyncio.sleep(0.01)
-        assert "unknown type 99" in str(again.failures[0])
+        assert "unknown type 63" in str(again.failures[0])
         await again.stop()
 
     asyncio.run(run())

@@ -347,7 +347,8 @@ def test_only_a_request_that_arrives_whole_and_alone_is_answered_without_parsing
     async def body(world: World, server: HttpServer, connect: Any) -> None:
         known = b"GET /known HTTP/1.1\r\nHost: x\r\n\r\n"
         server.batcher = GetBatcher(
-            server, Mock(lookup=lambda _: {known: Response(200, b"recalled")})
+            server,
+            Mock(lookup=lambda _: {known: Response(200, b"recalled")}, revalidate=lambda *_: False),
         )
         reader, writer = await connect()
 

@@ -70,7 +70,7 @@ def permitted(count: int = 1, **http: Any) -> dict[str, Any]:
         (entry(DENIED, Name="d*"), "partial values"),
         (entry(DENIED, DENIED | {"Name": "WEB"}), "more than once"),
         (entry(DENIED, JWT={"Providers": [{"Name": ""}]}), "JWT provider name is required"),
-        (entry(DENIED | {"Peer": "a"}), "no cluster peering"),
+        (entry(DENIED | {"Peer": "a"}), "Cluster peering is not supported"),
         (entry(DENIED | {"Type": "a"}), "Type must be"),
         (entry({"Name": "web"}), "Action must be set"),
         (entry(DENIED | permitted(PathExact="/")), "Action must be omitted"),
