@@ -93,15 +93,21 @@ def rows_of(state: bytes) -> set[str]:
     values = _values(state)[1:]
     records = list(zip(values[::2], values[1::2], strict=True))
     services = (record[b"Service"] for type_, record in records if type_ == MessageType.REGISTER)
-    living = {_index_key(b"service." + service[b"Service"]) for service in services if service}
+    living = {
+        _index_key(
+            b"peer.%s:service.%s" % (row.get(b"PeerName") or b"~", row[b"Service"])
+        ).removeprefix("peer.~:")
+        for row in services
+        if row
+    }
     rows = set()
     for type_, record in records:
         row = _row(type_, record)
         if type_ == MessageType.INDEX:
-            key = row[0].removeprefix("peer.~:")
+            key = re.sub(r"^peer\.[^:]+:", "", row[0])
             # No query reads the index that a renamed service leaves behind.
             if key.startswith(_ONE_SIDED_INDEXES) or (
-                key.startswith("service.") and key not in living
+                key.startswith("service.") and row[0].removeprefix("peer.~:") not in living
             ):
                 continue
         rows.add(f"{MessageType(type_).name} {_without_zeros(row)}")

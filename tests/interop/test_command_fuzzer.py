@@ -38,6 +38,7 @@ from command_mutations import (
     with_visible_change,
 )
 from command_samples import CURRENT_SAMPLES, CURRENT_SETUP, ID, OTHER_ID, SAMPLES, SETUP, Sample
+from msgspec.structs import replace
 from replica_support import (
     ConsulFollower,
     archive_of,
@@ -67,6 +68,7 @@ ROUND = 25
 """The replicas are compared after so many requests."""
 _CONSULS_OWN_PANIC = re.compile(r"radixIterator\)\.Next.*\n.*\n.*deleteServiceTxn")
 """Under any leader, Consul 1.8.7 may panic on deleting a service of two gateways, if one has a wildcard."""
+_PANICKED = "Consul has panicked by itself"
 _SETUP_INDEXES = range(1, len(CURRENT_SETUP) + 1)
 
 
@@ -88,6 +90,15 @@ def _seeds(count: int) -> Iterator[random.Random]:
         print(f"seed {seed}")
         yield random.Random(seed)
         seed += 1
+
+
+def _summarize(capsys: pytest.CaptureFixture[str]) -> None:
+    """Discards the output of a test that has passed, except for the number of its rounds."""
+    output = capsys.readouterr().out
+    if seeds := re.findall(r"seed (\d+)$", output, re.MULTILINE):
+        print(
+            f"{len(seeds)} rounds from seed {seeds[0]}; {output.count(_PANICKED)} ended in Consul's own panic"
+        )
 
 
 @pytest.fixture(scope="module")
@@ -114,7 +125,7 @@ def _unless_own_panic(consul: AgentProcess, *, leads: bool = False) -> Iterator[
         log = consul.log()
         if not (_CONSULS_OWN_PANIC.search(log) or (leads and "\npanic: " in log)):
             raise
-        print("Consul has panicked by itself")
+        print(_PANICKED)
 
 
 def _assert_mutual_restore(follower: ConsulFollower, ours: bytes, theirs: bytes) -> None:
@@ -218,7 +229,7 @@ def test_every_command_type_that_consul_knows_has_a_sample() -> None:
 
 @pytest.mark.timeout(1800 if _SECONDS else 300)
 def test_every_value_in_every_field_has_the_same_effect(
-    follower: ConsulFollower, base: bytes
+    follower: ConsulFollower, base: bytes, capsys: pytest.CaptureFixture[str]
 ) -> None:
     tried = set[tuple[object, ...]]()
     fields = [field for fields in _fields(follower.is_current) for field in fields]
@@ -239,19 +250,33 @@ def test_every_value_in_every_field_has_the_same_effect(
             ]:
                 print(sample.command, field.path)
                 _assert_same_effect(follower, base, commands)
+    _summarize(capsys)
 
 
-def test_random_histories_have_the_same_effect(follower: ConsulFollower, base: bytes) -> None:
+def _imported(command: bytes) -> bytes:
+    """Moves a registration or deregistration to a peer's catalog, which only Consul's leaders write."""
+    if command[0] not in (MessageType.REGISTER, MessageType.DEREGISTER):
+        return command
+    request = decode(command[1:], COMMAND_TYPES[command[0]])
+    return command[:1] + encode(replace(request, peer_name="east"))
+
+
+def test_random_histories_have_the_same_effect(
+    follower: ConsulFollower, base: bytes, capsys: pytest.CaptureFixture[str]
+) -> None:
     for rng in _seeds(100):
         commands = []
         for fields in rng.choices(rng.sample(_fields(follower.is_current), 10), k=ROUND):
             commands += _proposed(
                 fields[0].sample, mutated(rng, fields, _SETUP_INDEXES), follower.is_current
             )
+        if follower.is_current and rng.random() < 0.2:
+            commands = [rng.choice((command, _imported(command))) for command in commands]
         with _unless_own_panic(follower.agent):
             _assert_same_effect(follower, base, commands)
             continue
         follower.restart()
+    _summarize(capsys)
 
 
 def test_both_programs_take_the_same_letters_for_equal(
@@ -333,7 +358,11 @@ def _harms_consul_itself(body: Any) -> bool:
 
 @pytest.mark.parametrize("ours_leads", [True, False], ids=["ours leads", "Consul leads"])
 def test_no_request_harms_a_mixed_quorum(
-    tmp_path: Path, follower: ConsulFollower, base: bytes, ours_leads: bool
+    tmp_path: Path,
+    follower: ConsulFollower,
+    base: bytes,
+    ours_leads: bool,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     seeds = _seeds(20)
     for attempt in itertools.count():
@@ -346,6 +375,7 @@ def test_no_request_harms_a_mixed_quorum(
                     _assert_readable(ours, theirs)
                 assert "Traceback" not in (log := ours.log()), log[log.find("Traceback") :][:4000]
                 assert ours.leader() == f"{leader.address}:8300"
+                _summarize(capsys)
                 return
 
 

@@ -14,7 +14,7 @@ field that is not optional here, because Go reads nil as the zero value of any t
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import datetime
 from functools import cache
@@ -25,6 +25,7 @@ from typing import Annotated, Any, Self, TypeVar, Union, cast, get_args, get_ori
 import msgpack
 import msgspec
 from msgspec import UNSET, Raw, UnsetType
+from msgspec.structs import astuple
 
 from proconsul.domain.fields import Field, Tag, declared_fields, untagged
 from proconsul.util.errors import WireError
@@ -60,27 +61,46 @@ class GoStruct(msgspec.Struct, frozen=True, gc=False, rename=wire_name):
 
     def is_same(self, other: Self) -> bool:
         """Returns True if all fields are equal, except for Raft's indexes and those with `Tag.NO_COMPARE`."""
-        compared = _compared_values(type(self))
-        return _equivalent(compared(self), compared(other))
+        fields, values = _compared(type(self))
+        mine, theirs = values(self), values(other)
+        return mine == theirs or _equal_fields(fields, mine, theirs, is_exact=False)
 
 
-def _equivalent(left: Any, right: Any) -> bool:
-    """Compares as Go would after decoding: an unset field equals the zero value that Consul sends."""
+def deep_equal(left: Any, right: Any, *, is_exact: bool) -> bool:
+    """Compares as Go's `reflect.DeepEqual` would after decoding: an unset field equals its zero value.
+
+    Without `is_exact`, it also equals an empty list or struct, because Consul 1.8 drops such a field.
+    """
     if left == right:
         return True
-    if left is msgspec.UNSET or right is msgspec.UNSET:
-        value = left or right
-        return not value or (isinstance(value, GoStruct) and value == type(value)())
-    if isinstance(left, GoStruct) and isinstance(right, GoStruct):
-        left, right = msgspec.structs.astuple(left), msgspec.structs.astuple(right)
-    if isinstance(left, list | tuple) and isinstance(right, list | tuple):
-        return len(left) == len(right) and all(map(_equivalent, left, right))
+    if isinstance(left, GoStruct) and type(left) is type(right):
+        fields = declared_fields(type(left))
+        return _equal_fields(fields, astuple(left), astuple(right), is_exact=is_exact)
+    if isinstance(left, list) and isinstance(right, list) and len(left) == len(right):
+        return all(deep_equal(a, b, is_exact=is_exact) for a, b in zip(left, right, strict=True))
     return False
 
 
+def _equal_fields(fields: Iterable[Field], left: Any, right: Any, *, is_exact: bool) -> bool:
+    for field, mine, theirs in zip(fields, left, right, strict=True):
+        if mine == theirs or deep_equal(mine, theirs, is_exact=is_exact):
+            continue
+        has_nil = is_exact and Tag.BY_VALUE not in field.tags
+        if not (field.default is UNSET and _is_zero(mine, has_nil) and _is_zero(theirs, has_nil)):
+            return False
+    return True
+
+
+def _is_zero(value: object, has_nil: bool) -> bool:
+    if isinstance(value, GoStruct | list | dict):
+        return not has_nil and value == type(value)()
+    return not value
+
+
 @cache
-def _compared_values(struct: type) -> attrgetter[object]:
-    return attrgetter(*(field.name for field in untagged(struct, Tag.NO_COMPARE)))
+def _compared(struct: type) -> tuple[list[Field], attrgetter[object]]:
+    fields = untagged(struct, Tag.NO_COMPARE)
+    return fields, attrgetter(*(field.name for field in fields))
 
 
 class SelfMarshalled(GoStruct, frozen=True, gc=False):
@@ -297,5 +317,5 @@ def _builtin(value: object) -> object:
         return msgpack.unpackb(_unsorted.encode(value))
     if not isinstance(value, msgspec.Struct):
         raise TypeError(f"{type(value).__name__} cannot be encoded")
-    fields = zip(value.__struct_encode_fields__, msgspec.structs.astuple(value), strict=True)
+    fields = zip(value.__struct_encode_fields__, astuple(value), strict=True)
     return {key: item for key, item in fields if item is not UNSET}

@@ -199,9 +199,11 @@ class ConnectProxyConfig(GoStruct, frozen=True, gc=False):
     mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
     expose: ExposeConfig = ExposeConfig()
     local_service_socket_path: Annotated[str | UnsetType, _LATER] = UNSET
-    access_logs: Annotated[AccessLogs | UnsetType | None, _LATER] = UNSET
+    access_logs: Annotated[AccessLogs | UnsetType | None, _LATER | Tag.BY_VALUE] = UNSET
     mode: Annotated[str | UnsetType, _LATER] = UNSET
-    transparent_proxy: Annotated[TransparentProxyConfig | UnsetType | None, _LATER] = UNSET
+    transparent_proxy: Annotated[
+        TransparentProxyConfig | UnsetType | None, _LATER | Tag.BY_VALUE
+    ] = UNSET
     mutual_tls_mode: Kept[str] = UNSET
     envoy_extensions: Kept[list[EnvoyExtension]] = UNSET
 
@@ -218,12 +220,17 @@ class ServiceConnect(GoStruct, frozen=True, gc=False):
 
 def _same_free_form(mine: ConnectProxyConfig, theirs: ConnectProxyConfig) -> bool:
     """Returns True if equal values also have equal types, as Go's `reflect.DeepEqual` requires."""
-    if not (mine.config or mine.upstreams):
+    if not (mine.config or mine.upstreams or mine.envoy_extensions):
         return True
-    if not _same_types(mine.config, theirs.config):
-        return False
-    pairs = zip(mine.upstreams or (), theirs.upstreams or (), strict=True)
-    return all(_same_types(a.config, b.config) for a, b in pairs)
+    return _same_types(_free_form(mine), _free_form(theirs))
+
+
+def _free_form(proxy: ConnectProxyConfig) -> list[object]:
+    return [
+        proxy.config,
+        *(upstream.config for upstream in proxy.upstreams or ()),
+        *(extension.arguments for extension in proxy.envoy_extensions or ()),
+    ]
 
 
 def _same_types(mine: object, theirs: object) -> bool:

@@ -47,6 +47,8 @@ class Tag(Flag):
     """Filters cannot select it, like `bexpr:"-"`."""
     NO_COMPARE = auto()
     """`is_same` ignores it, so that a change of it alone is not written."""
+    BY_VALUE = auto()
+    """Go has the struct itself and not a pointer to it, so an unset one equals an empty one."""
     NO_TXN = auto()
     """`/v1/txn` ignores the client's value."""
     SIDECAR_INHERITS = auto()

@@ -88,7 +88,7 @@ def _write(
     if tx.t.has_current_rules and virtual_ips.holds_address(entry):
         virtual_ips.allocate(tx, entry.name)
     has_tags = entry.KIND == c.TERMINATING_GATEWAY and tx.t.has_flag(ENABLED_FOR_GATEWAYS)
-    if has_tags and gateways.changes_links(existing, entry):
+    if has_tags and gateways.changes_links(tx.t, existing, entry):
         retag_gateway(tx, existing, entry)
     gateways.entry_written(tx, existing, entry, tx.index)
     created = tx.index if existing is None else existing.create_index

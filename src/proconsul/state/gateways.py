@@ -12,6 +12,7 @@ from operator import attrgetter
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
+from proconsul.domain.base import deep_equal
 from proconsul.domain.catalog import (
     CONNECT_PROXY,
     CONSUL_SERVICE,
@@ -48,7 +49,7 @@ def entry_written(
         _destination_written(tx, entry.name, index)
     elif _destination(existing) and not t.has_current_rules:
         _destination_vanished(tx, entry.name)
-    if not changes_links(existing, entry):
+    if not changes_links(t, existing, entry):
         return
     _drop(tx, entry.name)
     rows, gateway = services_behind(entry), go_lower(entry.name)
@@ -65,10 +66,13 @@ def entry_written(
     _changed(tx, index)
 
 
-def changes_links(existing: ConfigEntry | None, entry: ConfigEntry) -> bool:
+def changes_links(t: Tables, existing: ConfigEntry | None, entry: ConfigEntry) -> bool:
     """Returns True if the entry is that of a gateway, and its rows have to be derived anew."""
     links = attrgetter("listeners" if entry.KIND == INGRESS_GATEWAY else "services")
-    return entry.KIND in _KINDS and (existing is None or links(existing) != links(entry))
+    return entry.KIND in _KINDS and (
+        existing is None
+        or not deep_equal(links(existing), links(entry), is_exact=t.has_current_rules)
+    )
 
 
 def _wildcard_matches(tx: Transaction, gateway_kind: str) -> list[tuple[str, str]]:
@@ -110,10 +114,11 @@ def entry_deleted(tx: Transaction, kind: str, name: str) -> None:
 
 def service_written(tx: Transaction, service: NodeService) -> None:
     """Must be called before an instance is written. Gateways with a wildcard lead to its service as well."""
+    is_local, tx = tx.parent is None, tx.parent or tx  # Consul also links imported proxies
     t, name = tx.t, service.service
     if not t.gateway_names:
         return
-    is_typical = not service.kind and name != CONSUL_SERVICE
+    is_typical = is_local and not service.kind and name != CONSUL_SERVICE
     if not t.has_current_rules:
         # As in Consul, this replaces what the gateway's entry says about the service by name.
         for key in sorted(t.gateway_names.get(WILDCARD, ())) if is_typical else ():

@@ -37,7 +37,7 @@ from proconsul.state import (
 )
 from proconsul.state.acl import BOOTSTRAP
 from proconsul.state.catalog import nodes
-from proconsul.state.catalog.indexes import from_snapshot
+from proconsul.state.catalog.indexes import restore_indexes
 from proconsul.state.chunking import ChunkAssembler
 from proconsul.state.errors import FsmError, StateError
 from proconsul.state.intention_migration import original_record
@@ -94,7 +94,7 @@ def _load(batches: Iterator[list[bytes]]) -> tuple[Tables, ChunkAssembler]:
     for record in entries:
         tx = Transaction(tables, index, preserve=True)
         config_entries.restore(tx, memoryview(cut_deep_values(record))[1:])
-    tables.index.update(from_snapshot(indexes))
+    restore_indexes(Transaction(tables, index), indexes)
     return tables, chunker
 
 

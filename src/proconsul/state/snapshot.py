@@ -21,7 +21,7 @@ from proconsul.domain.federation import FEDERATION_UPSERT, FederationStateReques
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType
 from proconsul.state import config_entries, kept, table
-from proconsul.state.catalog.indexes import for_current_snapshot
+from proconsul.state.catalog.indexes import for_snapshot
 from proconsul.state.chunking import ChunkAssembler
 from proconsul.state.intention_migration import adapt_records, hide_own_kind
 from proconsul.state.read_snapshots import ReadSnapshot
@@ -50,7 +50,8 @@ class SnapshotHeader(GoStruct, frozen=True, gc=False):
 def dump(tables: Tables, indexes: dict[str, int], chunker: ChunkAssembler) -> Iterator[bytes]:
     """The snapshot in chunks of about 64 KiB; later writes do not show in it."""
     records = adapt_records(tables, _records(tables, indexes, chunker))
-    return _chunks(encode(SnapshotHeader(max(tables.index.values(), default=0))), records)
+    last = max(max(t.index.values(), default=0) for t in (tables, *tables.imported.values()))
+    return _chunks(encode(SnapshotHeader(last)), records)
 
 
 def _chunks(header: bytes, records: list[Iterator[tuple[MessageType, bytes]]]) -> Iterator[bytes]:
@@ -73,12 +74,7 @@ def _records(
         FederationStateRequest(op=FEDERATION_UPSERT, state=row)
         for _, row in sorted(t.federation_states.items())
     ]
-    items = (
-        for_current_snapshot(indexes, t.node_keys.part())
-        if t.has_current_rules
-        else sorted(indexes.items())
-    )
-    index = (IndexEntry(*item) for item in items)
+    index = (IndexEntry(*item) for item in for_snapshot(t, indexes))
     chunks = chunker.dump()
     return [
         _plain(MessageType.SERVICE_VIRTUAL_IP, list(t.virtual_ips.values())),

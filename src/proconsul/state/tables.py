@@ -78,7 +78,8 @@ def entry_key(kind: str, name: str) -> tuple[str, str]:
 class Tables:
     """All rows of one state. Replaced as a whole on restore."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_imported: bool = False) -> None:
+        self._is_imported = is_imported
         self.index: dict[str, int] = {}
         self.nodes: dict[str, Node] = {}
         self.node_ids: dict[str, str] = {}
@@ -164,7 +165,7 @@ class Tables:
     @property
     def has_current_rules(self) -> bool:
         """True if commands are applied as by Consul 1.16, and False if as by 1.8 (ADR 26)."""
-        return self.has_flag(ENABLED)
+        return self._is_imported or self.has_flag(ENABLED)
 
     def node_changes(self, key: str) -> None:
         """Must be called before a node, or a service or check on it, is inserted, replaced or removed."""

@@ -65,7 +65,7 @@ class Transaction:
         if not peer:
             return self
         if (key := go_lower(peer)) not in self.t.imported:
-            self.put(self.t.imported, key, Tables())
+            self.put(self.t.imported, key, Tables(is_imported=True))
         part = Transaction(self.t.imported[key], self.index, preserve=self.preserve)
         part.parent, part._undo = self, self._undo
         return part

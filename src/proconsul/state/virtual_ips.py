@@ -73,8 +73,7 @@ def release(
         return
     tx.remove(t.virtual_ips, _key(row.service))
     tx.put(t.free_virtual_ips, False, v.FreeVirtualIP(row.raw_ip))
-    tx.bump(VIRTUAL_IPS)
-    tx.touch(VIRTUAL_IPS)
+    _changed(tx, row, tx.index)
 
 
 def holds_address(entry: c.ConfigEntry) -> bool:
@@ -141,5 +140,11 @@ def _key(name: v.AddressOwner) -> tuple[str, str]:
 
 def _put(tx: Transaction, row: v.ServiceVirtualIP) -> None:
     tx.put(tx.t.virtual_ips, _key(row.service), row)
-    tx.raise_to(VIRTUAL_IPS, row.modify_index)
+    _changed(tx, row, row.modify_index)
+
+
+def _changed(tx: Transaction, row: v.ServiceVirtualIP, index: int) -> None:
+    tx.raise_to(VIRTUAL_IPS, index)
+    if row.service.peer:
+        tx.raise_to(f"{VIRTUAL_IPS}.imported", index)
     tx.touch(VIRTUAL_IPS)

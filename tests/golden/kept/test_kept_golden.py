@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from kept_records import assert_same_records, replayed
+from replica_support import differences
 
 from proconsul.domain.base import encode
 from proconsul.domain.catalog import DeregisterRequest, HealthCheck, NodeService, RegisterRequest
@@ -26,6 +27,7 @@ from proconsul.state import kept, peerings
 from proconsul.state.errors import FsmError, StateError
 from proconsul.state.fsm import Fsm
 from proconsul.state.portability import unshareable, without_effect
+from proconsul.state.restore import split_records
 from proconsul.util import unsupported
 from proconsul.util.errors import WireError
 from proconsul.util.steps import run_to_completion
@@ -55,6 +57,19 @@ def test_log_and_snapshot_lead_to_the_rows_that_consul_has(stage: int) -> None:
     index, state = STATES[stage]
     assert_same_records(b"".join(restored(stage).snapshot()), state)
     assert_same_records(b"".join(replayed(LOG, index).snapshot()), state)
+
+
+@pytest.mark.parametrize("stage", [PEERED, ENDED])
+def test_imported_catalogs_have_the_indexes_that_consul_has(stage: int) -> None:
+    def catalog(state: bytes) -> bytes:
+        header, *records = (record for group in split_records([state]) for record in group)
+        types = (MessageType.REGISTER, MessageType.INDEX)
+        return header + b"".join(record for record in records if record[0] in types)
+
+    index, state = STATES[stage]
+    assert b"peer.east:nodes" in state
+    for fsm in (restored(stage), replayed(LOG, index)):
+        assert not differences(catalog(b"".join(fsm.snapshot())), catalog(state))
 
 
 def test_imported_rows_are_not_local_even_on_a_node_of_the_same_name() -> None:

@@ -7,41 +7,61 @@ a service is deleted, its index is deleted too, and `service_last_extinction` ta
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 
-from proconsul.state.tables import CHECKS, EXTINCTION, NODE_EXTINCTION, NODES, SERVICES
+from proconsul.state.tables import CHECKS, EXTINCTION, NODE_EXTINCTION, NODES, SERVICES, Tables
 from proconsul.state.transaction import Transaction
 from proconsul.util.gocase import go_lower
 
-LOCAL_PEER = "peer.~:"
-"""Since 1.13, Consul puts this before the indexes of its own catalog. We do so only in snapshots."""
+_LOCAL_PEER = "~"
+_OF_PEER = re.compile(r"peer\.([^:]+):(.*)", re.DOTALL)
+"""Since 1.13, Consul puts the peer before the indexes of each catalog. We do so only in snapshots."""
 _UNUSED = ("node.", NODE_EXTINCTION, "kind_service_names.", "mesh-topology")
 """Consul's indexes that we do not maintain. No command reads them."""
 
 
-def from_snapshot(rows: dict[str, int]) -> dict[str, int]:
-    """Returns the index table of a snapshot under our keys, which are those of Consul 1.8."""
-    keys = sorted(
-        rows, key=lambda key: key.startswith(LOCAL_PEER)
-    )  # a plain key may be a stale one
-    renamed = {key.removeprefix(LOCAL_PEER): rows[key] for key in keys}
-    return {key: index for key, index in renamed.items() if not key.startswith(_UNUSED)}
+def restore_indexes(tx: Transaction, rows: dict[str, int]) -> None:
+    """Gives each catalog its part of a snapshot's index table. Our keys are those of Consul 1.8."""
+    plain, of_peers = dict[str, int](), dict[str, dict[str, int]]()
+    for key, index in rows.items():
+        if match := _OF_PEER.fullmatch(key):
+            of_peers.setdefault(match[1], {})[match[2]] = index
+        else:
+            plain[key] = index
+    # A plain key may be a stale one, or repeat the index of a peer.
+    repeated = {item for own in of_peers.values() for item in own.items()}
+    of_peers[""] = dict(sorted(plain.items() - repeated)) | of_peers.pop(_LOCAL_PEER, {})
+    for peer, own in of_peers.items():
+        tx.for_peer(peer).t.index.update(
+            row for row in own.items() if not row[0].startswith(_UNUSED)
+        )
 
 
-def for_current_snapshot(rows: dict[str, int], nodes: Iterable[str]) -> Iterator[tuple[str, int]]:
-    """Yields the index table as Consul 1.16 reads it.
+def for_snapshot(t: Tables, rows: dict[str, int]) -> Iterator[tuple[str, int]]:
+    """Returns the index table as Consul reads it. `rows` are the local indexes. Later writes do not show."""
+    catalogs = [(peer, of.index.copy(), of.node_keys.part()) for peer, of in t.imported.items()]
+    if not t.has_current_rules:
+        return _with_peers(rows.copy(), catalogs)
+    return _with_peers({}, [(_LOCAL_PEER, rows, t.node_keys.part()), *catalogs])
 
-    Each node gets the index of all nodes, so that none falls. Consul derives the other unused ones itself.
-    """
-    for key, index in sorted(rows.items()):
-        has_moved = key == EXTINCTION or key.startswith("service.")
-        if not has_moved:
-            yield key, index
-        if has_moved or key in (NODES, SERVICES, CHECKS) or key.startswith("service_kind."):
-            yield LOCAL_PEER + key, index
-    if NODES in rows:
-        yield LOCAL_PEER + NODE_EXTINCTION, rows[NODES]
-        yield from ((f"{LOCAL_PEER}node.{node}", rows[NODES]) for node in nodes)
+
+def _with_peers(
+    plain: dict[str, int], catalogs: Iterable[tuple[str, dict[str, int], Iterable[str]]]
+) -> Iterator[tuple[str, int]]:
+    """Each node gets the index of all nodes, so that none falls. Consul derives the other unused ones."""
+    for peer, rows, nodes in catalogs:
+        prefix = f"peer.{peer}:"
+        for key, index in sorted(rows.items()):
+            has_moved = key == EXTINCTION or key.startswith("service.")
+            if not has_moved:
+                plain[key] = max(index, plain.get(key, 0))
+            if has_moved or key in (NODES, SERVICES, CHECKS) or key.startswith("service_kind."):
+                yield prefix + key, index
+        if NODES in rows:
+            yield prefix + NODE_EXTINCTION, rows[NODES]
+            yield from ((f"{prefix}node.{node}", rows[NODES]) for node in nodes)
+    yield from sorted(plain.items())
 
 
 def service_index(name: str) -> str:

@@ -19,7 +19,7 @@ from proconsul.state.catalog.checks import delete_check, ensure_check
 from proconsul.state.catalog.indexes import (
     raise_services_of_node,
 )
-from proconsul.state.catalog.services import delete_services, ensure_service
+from proconsul.state.catalog.services import delete_services, ensure_service, is_unchanged
 from proconsul.state.errors import StateError
 from proconsul.state.keys import require_key, same_node_name
 from proconsul.state.tables import (
@@ -35,11 +35,18 @@ from proconsul.util.gocase import equal_fold, go_lower
 def ensure_registration(tx: Transaction, request: RegisterRequest) -> None:
     """Registers a node with its service and checks. Rows that stay the same are not written."""
     for row in (request.service, request.check, *(request.checks or ())):
-        if row is not None and (row.peer_name or "") != (request.peer_name or ""):
+        if row is not None and row.peer_name and row.peer_name != request.peer_name:
             raise StateError(
                 "Cannot register services and checks for multiple peer names in one request"
             )
-    tx = tx.for_peer(request.peer_name)
+    if peer := request.peer_name:
+        tx = tx.for_peer(peer)
+        request = replace(
+            request,
+            service=request.service and replace(request.service, peer_name=peer),
+            check=request.check and replace(request.check, peer_name=peer),
+            checks=[replace(check, peer_name=peer) for check in request.checks or ()],
+        )
     existing = tx.t.nodes.get(go_lower(request.node))
     if request.changes_node(existing):
         node = request.as_node()
@@ -51,7 +58,7 @@ def ensure_registration(tx: Transaction, request: RegisterRequest) -> None:
             raise StateError(f"failed inserting node: {error}") from error
     if request.service is not None:
         current = tx.t.service(request.node, request.service.id)
-        if current is None or not current.is_same(with_stored_sidecar(request.service)):
+        if current is None or not is_unchanged(tx.t, current, with_stored_sidecar(request.service)):
             try:
                 ensure_service(tx, request.node, request.service)
             except StateError as error:
@@ -94,7 +101,11 @@ def ensure_node(tx: Transaction, node: Node) -> None:
         existing = t.nodes.get(key)
     if existing is not None:
         is_same_name = same_node_name(t, node.node, existing.node)
-        compared = replace(node, node=existing.node) if is_same_name else node
+        compared = (
+            replace(node, node=existing.node, peer_name=existing.peer_name)
+            if is_same_name
+            else node
+        )
         if compared.is_same(existing):
             return
         if t.has_current_rules and replace(compared, locality=existing.locality).is_same(existing):

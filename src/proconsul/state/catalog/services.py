@@ -8,6 +8,7 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
+from proconsul.domain.base import deep_equal
 from proconsul.domain.catalog import (
     DEFAULT_WEIGHTS,
     NodeService,
@@ -74,7 +75,7 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> None:
             row = replace(row, create_index=tx.index, modify_index=tx.index)
     else:
         is_same_node = same_node_name(tx.t, node, _node_spelling(tx.t, key))
-        if is_same_node and existing.is_same(row):
+        if is_same_node and is_unchanged(tx.t, existing, row):
             return
         keeps_index = tx.preserve or (is_same_node and _consul_misses(tx.t, existing, row))
         row = replace(
@@ -85,10 +86,17 @@ def ensure_service(tx: Transaction, node: str, service: NodeService) -> None:
     _put(tx, node, row)
 
 
+def is_unchanged(t: Tables, old: NodeService, new: NodeService) -> bool:
+    """Returns True if a write would change nothing. Consul 1.16 tells nil from empty in its later fields."""
+    return old.is_same(new) and deep_equal(
+        [old.proxy, old.connect], [new.proxy, new.connect], is_exact=t.has_current_rules
+    )
+
+
 def _consul_misses(t: Tables, old: NodeService, new: NodeService) -> bool:
     """Returns True for a change that Consul 1.16 drops. We store it under the same modify index (ADR 26)."""
-    return t.has_current_rules and old.is_same(
-        replace(new, socket_path=old.socket_path, locality=old.locality)
+    return t.has_current_rules and is_unchanged(
+        t, old, replace(new, socket_path=old.socket_path, locality=old.locality)
     )
 
 
