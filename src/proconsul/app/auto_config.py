@@ -11,7 +11,7 @@ from msgspec.structs import asdict, replace
 
 from proconsul.app import build
 from proconsul.cluster import tls_files
-from proconsul.cluster.discovery.resolver import JoinResolver, installed_discover, split_host_port
+from proconsul.cluster.discovery.resolver import JoinResolver, split_host_port
 from proconsul.cluster.rate import Backoff
 from proconsul.config.auto_config import FILE, received, received_token
 from proconsul.config.load import load_config
@@ -91,7 +91,7 @@ async def server_addresses(config: AgentConfig) -> list[Address]:
     """Resolves `auto_config.server_addresses` to the addresses of RPC ports."""
     entries, found = list(config.auto_config.server_addresses), list[Address]()
     if any("provider=" in entry for entry in entries):
-        entries = await JoinResolver(installed_discover()).join_addresses(entries)
+        entries = await JoinResolver().join_addresses(entries)
     for entry in entries:
         try:
             host, port = split_host_port(entry, config.ports.server)

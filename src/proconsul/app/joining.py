@@ -45,11 +45,11 @@ class Joining:
             )
 
     def resolver(self) -> Resolver:
-        """Created only when it is needed: providers take memory, and most agents are given addresses."""
+        """Returns the resolver of configured addresses, which is created at the first use."""
         if self._resolver is None:
-            from proconsul.cluster.discovery.resolver import JoinResolver, installed_discover
+            from proconsul.cluster.discovery.resolver import JoinResolver
 
-            self._resolver = JoinResolver(installed_discover())
+            self._resolver = JoinResolver()
         return self._resolver
 
     async def _join_lan(self, pool: GossipPool) -> None:

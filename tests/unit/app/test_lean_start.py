@@ -14,3 +14,12 @@ def test_an_agent_starts_without_the_libraries_that_few_agents_need() -> None:
     large |= {"proconsul.federation.status", "proconsul.raft.snapshot_archive", "gzip"}
     large |= {"proconsul.app.watches", "proconsul.domain.watches"}
     assert large.intersection(loaded) == set()
+
+
+def test_joining_addresses_loads_no_providers() -> None:
+    code = (
+        "import asyncio, sys; from proconsul.cluster.discovery.resolver import JoinResolver;"
+        "asyncio.run(JoinResolver().join_addresses(['10.0.0.1'])); print(*sys.modules)"
+    )
+    loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
+    assert {"proconsul.cluster.discovery.cloud", "importlib.metadata"}.isdisjoint(loaded)

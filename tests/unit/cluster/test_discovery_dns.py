@@ -238,7 +238,7 @@ def test_entries_of_all_kinds(
 
     async def main() -> None:
         async with NameServer().listening() as at:
-            resolver = JoinResolver(Discover(default_providers()))
+            resolver = JoinResolver()
             entries = [
                 "192.0.2.7",
                 "192.0.2.7:443",

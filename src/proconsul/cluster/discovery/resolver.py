@@ -5,10 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterable, Mapping, Sequence
-from importlib.metadata import entry_points
 
 from proconsul.cluster.discovery.args import ArgsError, describe, parse
-from proconsul.cluster.discovery.cloud import CLOUD_PROVIDERS
 from proconsul.cluster.discovery.dns import DnsProvider, SrvProvider
 from proconsul.cluster.discovery.provider import ENTRY_POINTS, DiscoveryError, Provider
 from proconsul.cluster.retry_join import GATEWAY_PORT_DEFAULT
@@ -25,6 +23,8 @@ ADDRESSES_MAX = 1024
 
 def default_providers() -> list[Provider]:
     """Returns the built-in providers. Those for clouds load the extra `cloud` when they are used."""
+    from proconsul.cluster.discovery.cloud import CLOUD_PROVIDERS
+
     return [DnsProvider(), SrvProvider(), *(make() for make in CLOUD_PROVIDERS)]
 
 
@@ -86,6 +86,8 @@ class Discover:
 
 def installed_discover() -> Discover:
     """Returns a `Discover` with the built-in providers and those of plugins."""
+    from importlib.metadata import entry_points
+
     plugins = [point.load()() for point in entry_points(group=ENTRY_POINTS)]
     return Discover([*default_providers(), *plugins])
 
@@ -93,8 +95,9 @@ def installed_discover() -> Discover:
 class JoinResolver:
     """Implements `Resolver`. Every call looks all entries up again, concurrently."""
 
-    def __init__(self, discover: Discover) -> None:
-        self.discover = discover
+    def __init__(self, discover: Discover | None = None) -> None:
+        """By default, the first `provider=` entry loads the installed providers, which take memory."""
+        self._discover = discover
         self._complaints: dict[str, str] = {}
 
     async def join_addresses(self, entries: Sequence[str]) -> list[str]:
@@ -111,8 +114,9 @@ class JoinResolver:
     async def _expand(self, entry: str) -> list[str]:
         if "provider=" not in entry:
             return [entry]
+        self._discover = self._discover or installed_discover()
         try:
-            found = await self.discover.addrs(entry)
+            found = await self._discover.addrs(entry)
         except DiscoveryError as error:
             self._complain(describe(entry), str(error))
             return []
