@@ -70,7 +70,7 @@ class ApiRequest:
     def source_ip(self) -> str:
         """Returns the client's address, which is the first one of X-Forwarded-For if that is valid."""
         forwarded = self.request.header(b"x-forwarded-for").split(",")[0].strip()
-        for candidate in (forwarded, self.request.peer[0]):
+        for candidate in filter(None, (forwarded, self.request.peer[0])):
             try:
                 return str(ipaddress.ip_address(candidate))
             except ValueError:

@@ -5,7 +5,7 @@ A transaction that only reads is not written to the log, and any server may answ
 
 from __future__ import annotations
 
-from functools import partial
+from functools import cache, partial
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
@@ -152,8 +152,13 @@ def _operation(api: HttpApi, given: ApiTxnOp) -> TxnOp | None:
 
 def _without_ignored(row: Row) -> Row:
     """Resets the fields that Consul does not copy from a client's operation."""
-    defaults = {field.name: field.default for field in tagged(type(row), Tag.NO_TXN)}
-    return replace(row, **defaults, create_index=0)
+    struct: type = type(row)
+    return replace(row, **_ignored_defaults(struct), create_index=0)
+
+
+@cache
+def _ignored_defaults(struct: type) -> dict[str, Any]:
+    return {field.name: field.default for field in tagged(struct, Tag.NO_TXN)}
 
 
 def _kv(api: HttpApi, given: KVTxnOp) -> TxnKVOp:
