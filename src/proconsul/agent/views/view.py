@@ -8,6 +8,7 @@ from typing import NamedTuple
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import encode
 from proconsul.domain.catalog import CheckServiceNode, connect_target
+from proconsul.domain.compact import compact_instance
 from proconsul.domain.decoding import decode_large
 from proconsul.domain.subscriptions import ViewEvent, ViewOp, ViewRequest, digest_of
 from proconsul.util.gocase import go_lower
@@ -66,7 +67,9 @@ class View:
         """Applies a snapshot or a delta. Readers see all of it or nothing. Raises `WireError`."""
         upserts = yield from map_rows(
             event.upserts or (),
-            lambda data: _Instance(decode_large(data, CheckServiceNode), len(data)),
+            lambda data: _Instance(
+                compact_instance(decode_large(data, CheckServiceNode)), len(data)
+            ),
         )
         if self.is_refused:
             return

@@ -9,6 +9,7 @@ from proconsul.domain.catalog import (
     HealthCheck,
     NodeService,
 )
+from proconsul.domain.compact import compact_check
 from proconsul.state import sessions
 from proconsul.state.catalog.indexes import (
     kind_index,
@@ -76,7 +77,7 @@ def ensure_check(tx: Transaction, check: HealthCheck) -> None:
     t.node_changes(node)
     if (found := tx.checks_by_service.get(node)) is not None:
         found.setdefault(go_lower(check.service_id), []).append(check.check_id)
-    tx.put(tx.group(t.checks, node), key[1], check)
+    tx.put(tx.group(t.checks, node), key[1], compact_check(check, service))
     if check.service_name:
         tx.put(tx.group(t.check_services, go_lower(check.service_name)), key, None)
         if existing is None or existing.service_name != check.service_name:

@@ -15,6 +15,7 @@ from proconsul.domain.catalog import (
     connect_target,
     mesh_name,
 )
+from proconsul.domain.compact import compact_service
 from proconsul.domain.config_entries.kinds import ConfigEntry
 from proconsul.domain.definitions import with_stored_sidecar
 from proconsul.domain.gateways import services_behind
@@ -136,7 +137,7 @@ def _put(tx: Transaction, node: str, row: NodeService) -> None:
             tx.raise_local(("service", go_lower(existing.service)), ("kind", existing.kind))
             _note_extinct_spelling(tx, existing.service)
     tx.t.node_changes(key[0])
-    tx.put(tx.group(tx.t.services, key[0]), key[1], row)
+    tx.put(tx.group(tx.t.services, key[0]), key[1], compact_service(row))
     if node == key[0]:
         tx.ungroup(tx.t.node_spellings, *key)
     else:
