@@ -20,7 +20,7 @@ help:
 	@echo "make explore        commands, wake-ups, replication and mesh settings, each for SECONDS=n with random seeds"
 	@echo "make sim RUNS=n     Raft in n simulated worlds of faults; SEED=n is the first one's"
 	@echo "make hold           hostile requests, and how long other clients wait meanwhile"
-	@echo "make bench          speed and memory beside real Consul, 25 minutes; CONSUL=path adds a later one"
+	@echo "make bench          speed and memory beside real Consul; CONSUL=path adds a later one"
 	@echo "make screenshots    pictures of the console, into build/screenshots and docs/console"
 	@echo "make lint lock peers format clean"
 
