@@ -111,8 +111,8 @@ class ConnectionPool:
                     return await connection.call(method, body, deadline)
         except RemoteError as error:
             if method == OPERATOR_TRANSFER_LEADER.name and "can't find method" in str(error):
-                grpc = await load("proconsul.rpc.grpc_transfer")
-                if response := await grpc.transfer_leader(self._dialer, to, body, deadline):
+                grpc = await load("proconsul.rpc.grpc_transfer")  # noqa: ASYNC120 - a cancelled call needs no error
+                if response := await grpc.transfer_leader(self._dialer, to, body, deadline):  # noqa: ASYNC120 - a cancelled call needs no error
                     return cast("bytes", response)
             raise
         except (ProconsulError, TimeoutError) as error:
