@@ -1,0 +1,93 @@
+# The documentation site: `make docs` builds it into build/site.
+site_name: proconsul
+site_description: Service discovery and a service mesh for several datacenters, compatible with Consul
+site_dir: build/site
+copyright: Apache-2.0. Not affiliated with HashiCorp. Consul is a trademark of HashiCorp.
+
+# A page outside the navigation, a broken link or a broken anchor fails the build
+strict: true
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+not_in_nav: /adr/0*.md
+
+hooks:
+  - scripts/site_hooks.py
+
+plugins:
+  - search
+  - offline
+
+theme:
+  name: material
+  font: false # The site loads nothing from other hosts
+  icon:
+    logo: material/lan
+  palette:
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+      toggle: { icon: material/weather-night, name: Switch to the dark theme }
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+      toggle: { icon: material/weather-sunny, name: Switch to the light theme }
+  features:
+    - content.code.copy
+    - navigation.footer
+    - navigation.sections
+    - navigation.tabs
+    - search.highlight
+
+markdown_extensions:
+  - md_in_html
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - toc:
+      permalink: true
+      toc_depth: 3
+
+nav:
+  - Home: README.md
+  - Tutorials:
+      - Two datacenters on one machine: getting-started.md
+      - Install for production: install.md
+      - Connect services: mesh.md
+  - How-to guides:
+      - Operate:
+          - Everyday operation: operating.md
+          - Use the console: console.md
+          - Migrate from Consul: migrating.md
+      - Federate:
+          - Add and remove datacenters: federation.md
+          - Invite machines: invitations.md
+          - Change the primary: changing-the-primary.md
+      - Secure:
+          - Use your own CA: own-ca.md
+          - Log in with JWTs: logins.md
+          - Join clients with a JWT: auto-config.md
+      - Run the mesh:
+          - Route calls: routing.md
+          - Configure proxies: proxy-settings.md
+          - Use the transparent proxy: transparent-proxy.md
+          - Find out why a call fails: mesh-why.md
+      - Integrate:
+          - Nomad: nomad.md
+          - Vault: vault.md
+          - pytest: testing.md
+  - Reference:
+      - The agent:
+          - Ports, files and limits: reference.md
+      - Diagnostics:
+          - Matrix and path test: federation-api.md
+          - Queries about all datacenters: all-datacenters.md
+      - Beside Consul:
+          - Compatibility: compatibility.md
+          - Differences: divergence.md
+      - Changelog: changelog.md
+  - Explanation:
+      - Overview: overview.md
+      - Performance: performance.md
+      - Architecture: architecture.md
+      - Decisions: adr/index.md
+      - Contributing: contributing.md
