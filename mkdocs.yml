@@ -39,6 +39,12 @@ theme:
     - navigation.tabs
     - search.highlight
 
+extra_css:
+  - assets/site.css
+extra:
+  polyfills:
+    - assets/iframe-worker.js # The search needs it under file://. Material would load it from a CDN
+
 markdown_extensions:
   - md_in_html
   - pymdownx.highlight
@@ -58,6 +64,12 @@ nav:
           - Everyday operation: operating.md
           - Use the console: console.md
           - Migrate from Consul: migrating.md
+      - Runbooks:
+          - Lost quorum: runbooks/lost-quorum.md
+          - Lost primary: runbooks/lost-primary.md
+          - Expired certificates: runbooks/expired-certificates.md
+          - Full disk: runbooks/full-disk.md
+          - A server does not start: runbooks/damaged-data.md
       - Federate:
           - Add and remove datacenters: federation.md
           - Invite machines: invitations.md
@@ -74,6 +86,7 @@ nav:
       - Integrate:
           - Nomad: nomad.md
           - Vault: vault.md
+          - Terraform: terraform.md
           - pytest: testing.md
   - Reference:
       - The agent:
@@ -84,9 +97,12 @@ nav:
       - Beside Consul:
           - Compatibility: compatibility.md
           - Differences: divergence.md
-      - Changelog: changelog.md
+      - The project:
+          - Changelog: changelog.md
+          - Security policy: security-policy.md
   - Explanation:
       - Overview: overview.md
+      - Security model: security-model.md
       - Performance: performance.md
       - Architecture: architecture.md
       - Decisions: adr/index.md

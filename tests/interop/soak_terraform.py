@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from acl_support import call
 from agent_support import AgentProcess
 from issuer_support import Issuer, public_pem
 from terraform_support import FILES, MESH_RULES, Terraform, https_client
@@ -58,3 +59,14 @@ def test_the_files_cover_the_schema_of_the_provider(agent: AgentProcess, tmp_pat
     for block, key in (("resource", "resource_schemas"), ("data", "data_source_schemas")):
         offered = {name.removeprefix("consul_") for name in schema[key]}
         assert set(re.findall(rf'{block} "consul_(\w+)"', files)) == offered - ENTERPRISE - PEERING
+
+
+def test_the_example_of_the_guide_works_with_its_rules(agent: AgentProcess, tmp_path: Path) -> None:
+    guide = (Path(__file__).parents[2] / "docs/terraform.md").read_text(encoding="utf-8")
+    rules, example = re.findall(r"(?s)```hcl\n(.*?)```", guide)
+    terraform = Terraform(tmp_path, agent, "provider", rules)
+    (tmp_path / "provider.tf").write_text(example)
+    terraform.run("apply", "-auto-approve")
+    terraform.run("plan", "-detailed-exitcode")
+    assert call(agent, "GET", "/v1/kv/web/greeting?raw")[2] == "hello"
+    terraform.destroy()

@@ -210,7 +210,7 @@ def test_policies_are_read_alike(servers: tuple[Server, Server]) -> None:
     for number, rules in enumerate(RULE_TEXTS):
         policy = {"Name": f"rules-{number}", "Rules": rules}
         ours, theirs = (one.request("PUT", "acl/policy", "master", policy) for one in servers)
-        # Consul reports an unfinished string in the following line (docs/divergence.md).
+        # Consul reports an unfinished string in the following line.
         if ours != theirs and str(ours) != str(theirs).replace(
             "At 2:6: literal", "At 1:7: literal"
         ):

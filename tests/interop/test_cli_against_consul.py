@@ -94,7 +94,7 @@ def test_deleting(agent: str) -> None:
 
 
 def test_what_differs_on_purpose(agent: str, tmp_path: Path) -> None:
-    """docs/divergence.md has the reasons."""
+    """docs/divergence.md has those that users notice."""
     os.chdir(_ROOT)
     said, says = (done[1].decode().splitlines() for done in _both(["version"], agent))
     assert said[0] == "Consul v1.22.0"

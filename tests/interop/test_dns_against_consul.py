@@ -115,7 +115,7 @@ def _header(address: str, message: bytes, timeout_s: float) -> bytes:
 
 
 def test_what_differs_on_purpose(pair: list[Any]) -> None:
-    """docs/divergence.md has the reasons."""
+    """docs/divergence.md has those that users notice."""
     ours, theirs = (agent.address for agent in pair)
     rows = [
         {"Node": "wordy", "Address": "10.9.0.1", "NodeMeta": {"k": "v" * 300}},

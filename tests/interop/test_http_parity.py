@@ -67,7 +67,7 @@ OUR_TAGS = ("proconsul", "ft_si")
 BROKEN_OFF: tuple[int, dict[str, str], Any] = (0, {}, "the agent broke off")
 UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 DIVERGENCES = {
-    # step: difference that is excused; docs/divergence.md has the reasons
+    # step: difference that is excused; docs/divergence.md has those that users notice
     r"/ca/roots": r"X-Consul-(Knownleader|Index): |X-Cache: ours 'HIT', theirs 'MISS'",
     r'"PrivateKey": "x"': r"private key cannot be read",
     r'"Session": "x"': r"invalid session",
@@ -119,7 +119,7 @@ UNLIKE = (
         (500, "Failed to join 127.0.0.1: "),
     ),
 )
-"""What `GROUPS` leaves out since it differs on purpose; docs/divergence.md has the reasons."""
+"""What `GROUPS` leaves out since it differs on purpose; docs/divergence.md has those that users notice."""
 
 
 class Side:

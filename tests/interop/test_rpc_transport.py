@@ -173,7 +173,7 @@ def test_calls(peer: Peer, dialer: Dialer) -> None:
 
 
 def test_an_unknown_method_ends_its_stream(peer: Peer, dialer: Dialer) -> None:
-    """Not so on our servers (docs/divergence.md)."""
+    """Not so on our servers."""
 
     async def main() -> None:
         stream = await dialer.dial(peer.to, Purpose.RPC_MULTI, _soon())

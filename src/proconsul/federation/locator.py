@@ -8,7 +8,7 @@ the primary through
 3. the gateways of its own datacenter by LAN address. This is the normal state.
 
 A leader leaves state 3 after three failures of federation-state replication in a row. Two things differ
-from Consul (docs/divergence.md): followers stay in state 3, since they do not replicate, and a server
+from Consul: followers stay in state 3, since they do not replicate, and a server
 whose Raft log already contains federation states starts in state 3. The gateways of the other states
 remain candidates, at the end of the list.
 

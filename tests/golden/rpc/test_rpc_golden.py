@@ -2,7 +2,7 @@
 
 Go sorts the fields of a struct; the order of a map is random, so captured maps are sorted before the
 comparison. Text of 32 to 255 bytes has a `str8` head here and a `raw16` head in Go's older msgpack, which
-both read (docs/divergence.md).
+both read.
 """
 
 from __future__ import annotations

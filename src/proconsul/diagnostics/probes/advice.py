@@ -32,7 +32,7 @@ def _about_quorum(overview: Overview) -> Iterator[Advice]:
         reason = f"There is no leader, so writes fail. It takes {quorum} of {voters} voters to elect one."
         remedy = (
             "Start the missing servers, and check that they reach each other's RPC port. "
-            "Only if they are lost for good, recover with peers.json (docs/operating.md)."
+            "Only if they are lost for good, recover with peers.json (docs/runbooks/lost-quorum.md)."
         )
         yield Advice(Severity.CRITICAL, "no-leader", reason, remedy)
     elif voters < 3:
@@ -71,5 +71,5 @@ def _about_server(server: ServerRow) -> Iterator[Advice]:
     if disk and disk.free_bytes < max(DISK_LOW_BYTES, disk.raft_bytes):
         severity = Severity.CRITICAL if disk.free_bytes < RESERVE_BYTES else Severity.WARNING
         reason = f"{node} has only {disk.free_bytes >> 20} MiB free in its data directory."
-        remedy = "Free space or enlarge the disk. A server stops when it cannot write its log."
+        remedy = "Free space or enlarge the disk. A server with a full disk accepts no writes."
         yield Advice(severity, "disk-low", reason, remedy, node)

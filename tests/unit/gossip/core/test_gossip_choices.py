@@ -1,4 +1,4 @@
-"""Where our gossip does otherwise than memberlist and serf on purpose (docs/divergence.md)."""
+"""Where our gossip does otherwise than memberlist and serf on purpose."""
 
 from __future__ import annotations
 

@@ -1,0 +1,55 @@
+"""Hooks for MkDocs, which let the same Markdown work in the repository and on the site."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from pathlib import Path
+
+from mkdocs.config.defaults import MkDocsConfig
+from mkdocs.structure.files import File, Files
+from mkdocs.structure.pages import Page
+from pymdownx.slugs import slugify
+
+ROOT = Path(__file__).resolve().parents[1]
+ROOT_PAGES = {
+    "README.md": "overview.md",
+    "CHANGELOG.md": "changelog.md",
+    "CONTRIBUTING.md": "contributing.md",
+    "SECURITY.md": "security-policy.md",
+    "LICENSE": "license.txt",
+}
+"""Files outside docs/, and their paths on the site."""
+DECISIONS = "adr/index.md"
+RELATIVE_LINK = re.compile(r"(?<=\]\()[\w./-]+(?=[#)])")
+
+
+def on_config(config: MkDocsConfig) -> None:
+    """Gives headings the same anchors as GitHub does."""
+    config.mdx_configs["toc"]["slugify"] = slugify(case="lower")
+
+
+def on_files(files: Files, config: MkDocsConfig) -> None:
+    """Adds the files outside docs/, and a list of the decision records."""
+    for name, path in ROOT_PAGES.items():
+        files.append(File.generated(config, path, abs_src_path=str(ROOT / name)))
+    lines = ["# Decisions", "", "Each record gives a decision and its reasons at the time.", ""]
+    for record in sorted(ROOT.glob("docs/adr/*.md")):
+        title = record.read_text(encoding="utf-8").partition("\n")[0].removeprefix("# ")
+        lines.append(f"- [{title}]({record.name})")
+    files.append(File.generated(config, DECISIONS, content="\n".join(lines)))
+
+
+def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
+    """Returns the page with its links translated from paths in the repository to those of the site."""
+    if page.file.src_uri == "README.md":
+        page.meta["hide"] = ["navigation", "toc"]
+    folder = posixpath.dirname(page.file.src_uri)
+    source = "" if page.file.src_uri in ROOT_PAGES.values() else f"docs/{folder}"
+    moved = ROOT_PAGES | {"docs/adr": DECISIONS}
+
+    def translate(link: re.Match[str]) -> str:
+        target = posixpath.normpath(posixpath.join(source, link[0]))
+        return posixpath.relpath(moved.get(target) or posixpath.relpath(target, "docs"), folder or ".")
+
+    return RELATIVE_LINK.sub(translate, markdown)
