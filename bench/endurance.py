@@ -28,6 +28,9 @@ from bench import beside, dns
 from bench.datacenter import APPLICATION, SERVICES, Datacenter, check, datacenter
 from bench.http_session import session
 
+from proconsul.acl.remote_rows import TOKENS_MAX
+from proconsul.acl.resolver import POLICIES_MAX
+
 PERIODS = 6
 SAMPLES = 20
 """A period's figure is the median of so many samples."""
@@ -98,6 +101,25 @@ async def crash(agents: Datacenter) -> None:
                 await http.request("GET", f"/v1/health/service/s{service}?stale")
 
 
+async def fill_token_caches(agents: Datacenter) -> None:
+    """Uses and deletes as many tokens as the caches hold. The load would take three hours to fill them."""
+    numbers = iter(range(TOKENS_MAX))
+
+    async def use_tokens() -> None:
+        async with session(agents.servers.leader(), beside.MASTER) as operator:
+            for number in numbers:
+                identity = {"ServiceIdentities": [{"ServiceName": f"job-{uuid.uuid4()}"}]}
+                token = json.loads((await operator.request("PUT", "/v1/acl/token", identity)).body)
+                await asyncio.sleep(0.2)  # Followers must know the token.
+                for agent in agents.agents if number < 2 * POLICIES_MAX else [agents.client]:
+                    with suppress(OSError):
+                        async with session(agent.host, token["SecretID"]) as job:
+                            await job.request("GET", "/v1/agent/services")
+                await operator.request("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+
+    await asyncio.gather(*(use_tokens() for _ in range(50)))
+
+
 Action = Callable[[Datacenter], Awaitable[None]]
 ACTIONS: list[tuple[str, Action, float]] = [
     ("reads", read, 0.1),
@@ -128,6 +150,7 @@ async def run(agents: Datacenter, seconds: float, counts: Counter[str]) -> list[
                 print(f"{time.ctime()}: {name}: {error!r}", file=sys.stderr)
             await asyncio.sleep(due - time.monotonic())
 
+    await fill_token_caches(agents)
     periods = []
     async with asyncio.TaskGroup() as group:
         tasks = [group.create_task(repeat(*action)) for action in ACTIONS]

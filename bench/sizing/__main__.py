@@ -127,10 +127,14 @@ async def measure(count: int, seconds: float, directory: Path, process: ExitStac
         beside.until("the server leads again", partial(beside.leads, HOST))
         began, before_s = time.monotonic(), server.cpu_s()
         for client in clients:  # as when gossip reports that the server is back
-            client.sync.trigger_full()
-        await until_current(clients, began)
-        row = [time.monotonic() - began, server.cpu_s() - before_s, server.memory_mib("VmHWM")]
-        print(*(f"| {value:,.0f}" for value in row), "|", flush=True)
+            client.sync.server_joined()
+        try:
+            await until_current(clients, began)
+            recovery = f"{time.monotonic() - began:.0f}"
+        except TimeoutError:
+            recovery = f"more than {RECOVERY_S_MAX:.0f}"
+        row = [server.cpu_s() - before_s, server.memory_mib("VmHWM")]
+        print(f"| {recovery}", *(f"| {value:,.0f}" for value in row), "|", flush=True)
         for task in asyncio.all_tasks() - {asyncio.current_task()}:
             task.cancel()
 

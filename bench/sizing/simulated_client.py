@@ -45,8 +45,8 @@ INSTANCES, WATCHES = 5, 10
 """Of each client. There are as many services as clients."""
 RETRY_S = 5.0
 """How long an application waits after its watch has failed, as Consul's `watch` does."""
-DIALS_MAX = 200
-"""This keeps the server busy. With more, this process would itself be too slow for the server's timeout."""
+DIALS_MAX = 16
+"""With more at once, the handshakes in this process would make connected clients miss heartbeats."""
 _METRICS, _RNG = Metrics(), random.Random()
 
 

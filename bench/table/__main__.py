@@ -170,7 +170,9 @@ def main() -> None:
     parser.set_defaults(rounds=3)
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS)
     parser.add_argument("--only", default="", help="a regular expression for the rows")
-    parser.add_argument("--warm-up", type=int, default=6, help="seconds, in the part `production`")
+    parser.add_argument(
+        "--warm-up", type=int, default=7, help="repetitions of each read before it is measured"
+    )
     parser.add_argument("--network", default="127.58", help="the first half of all addresses")
     options = parser.parse_args()
     if {"production", "servers"} & {*options.parts} and not shutil.which("wrk"):

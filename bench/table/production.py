@@ -53,6 +53,8 @@ class Load:
     goal: float
     run: Callable[[Datacenter, int], float]
     """Loads the datacenter for so many seconds, and returns the rate."""
+    distinct: int = 0
+    """The number of different requests that no earlier load has sent."""
     cold_work: str = ""
     """If set, the first second of the load is a row of its own."""
 
@@ -87,12 +89,23 @@ _STALE_HEALTH = RANDOM_READS % (SERVICES, "/v1/health/service/s%d?passing&stale"
 _KEY = RANDOM_READS % (KEYS, "/v1/kv/k%d")
 _CONSISTENT_KEY = RANDOM_READS % (KEYS, "/v1/kv/k%d?consistent")
 LOADS = (
-    Load("DNS (from views), 16 in flight", 5, _dns, "DNS, first second"),
-    Load("health, `passing` and `stale` (from views)", 5, partial(_at_client, _STALE_HEALTH, 32)),
-    Load("health (revalidated)", 2, partial(_at_client, _HEALTH, 32)),
-    Load("KV GET (revalidated)", 1, partial(_at_client, _KEY, 32), "KV GET, first second"),
+    Load("DNS (from views), 16 in flight", 5, _dns, SERVICES, "DNS, first second"),
+    Load(
+        "health, `passing` and `stale` (from views)",
+        5,
+        partial(_at_client, _STALE_HEALTH, 32),
+        SERVICES,
+    ),
+    Load("health (revalidated)", 2, partial(_at_client, _HEALTH, 32), SERVICES),
+    Load("KV GET (revalidated)", 1, partial(_at_client, _KEY, 32), KEYS, "KV GET, first second"),
     Load("KV GET (revalidated), 1 connection", 0.7, partial(_at_client, _KEY, 1)),
-    Load("KV GET at the leader, `consistent`", 1.2, partial(_at_leader, _CONSISTENT_KEY, 32)),
+    Load(
+        "KV GET at the leader, `consistent` (revalidated)",
+        1.2,
+        partial(_at_leader, _CONSISTENT_KEY, 32),
+        KEYS,
+        "KV GET at the leader, `consistent`, first second",
+    ),
     Load("KV PUT, 1 connection", 1, partial(_at_client, RANDOM_WRITES, 1)),
     Load("KV PUT", 1.3, partial(_at_client, RANDOM_WRITES, 32)),
     Load("KV PUT at the leader, 128 connections", 1.2, partial(_at_leader, RANDOM_WRITES, 128)),
@@ -111,8 +124,9 @@ def rows(options: argparse.Namespace) -> Iterator[Row]:
             if re.search(options.only, load.work):
                 cold = Row(f"{load.cold_work}, 1/s")
                 for name, agents in running.items():
-                    cold.add(name, load.run(agents, 1))
-                    load.run(agents, options.warm_up)
+                    cold.add(name, sent := load.run(agents, 1))
+                    while sent < options.warm_up * load.distinct:
+                        sent += 2 * load.run(agents, 2)
                 if load.cold_work:
                     yield cold
                 row = Row(f"{load.work}, 1/s", load.goal)
@@ -124,6 +138,7 @@ def rows(options: argparse.Namespace) -> Iterator[Row]:
             cpu = Row(f"{WATCHES}: CPU, ms/s", 1.5, less_is_better=True)
             for name, agents in turns:
                 delay_ms, cpu_ms = uvloop.run(_watch_all(agents, 2 * options.seconds))
+                print(f"  {name}: {delay_ms:.1f} ms, CPU {cpu_ms:.0f} ms/s", file=sys.stderr)
                 delay.add(name, delay_ms)
                 cpu.add(name, cpu_ms)
             yield from (delay, cpu)

@@ -51,8 +51,6 @@ FIRST_PROBES_S = 0.5
 """A restarted agent looks at its services before it tells the catalog anything about them."""
 FLUSH_S_MAX = 5.0
 """How long a stopping agent waits until the files of its registrations are written."""
-NEW_LEADER_S_MAX = 3.0
-"""Agents compare what they have with a new leader within this time, not all at once."""
 
 
 class Agent:
@@ -251,8 +249,7 @@ class Agent:
     def _lan_event(self, event: PoolEvent) -> None:
         if isinstance(event, UserEvent) and event.name == NEW_LEADER_EVENT:
             # The leader, or its whole datacenter, may come from an older state than we knew.
-            delay = self._rng.uniform(0, NEW_LEADER_S_MAX)
-            asyncio.get_running_loop().call_later(delay, self.anti_entropy.trigger_full)
+            self.anti_entropy.trigger_staggered()
         if isinstance(event, UserEvent):
             self.events.receive(event)
         if isinstance(event, QueryEvent):
@@ -261,7 +258,7 @@ class Agent:
             return
         joined = event.kind is MemberEventKind.JOIN
         if joined and any(server_of(m) is not None for m in event.members):
-            self.anti_entropy.trigger_full()
+            self.anti_entropy.server_joined()
 
     def _execute(self, event: FiredEvent) -> None:
         """Run the command that an operator sent with this event."""

@@ -418,7 +418,7 @@ def test_a_new_leaders_event_makes_an_agent_compare_everything(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Soon, though not at once: all agents hear it at the same time."""
-    monkeypatch.setattr(agent_module, "NEW_LEADER_S_MAX", 0.05)
+    monkeypatch.setattr("proconsul.agent.sync.anti_entropy.STAGGER_S", 0.05)
 
     async def test() -> None:
         agent = _agent("s1")
@@ -444,7 +444,7 @@ def test_a_new_leaders_event_makes_an_agent_compare_everything(
 def test_what_the_catalog_has_otherwise_is_fixed_after_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(agent_module, "NEW_LEADER_S_MAX", 0.05)
+    monkeypatch.setattr("proconsul.agent.sync.anti_entropy.STAGGER_S", 0.05)
 
     async def test() -> None:
         agent = _agent("s1")

@@ -34,6 +34,8 @@ log = logging.getLogger("proconsul.anti_entropy")
 
 SCALE_THRESHOLD = 128
 """Cluster size from which the interval grows with its logarithm."""
+STAGGER_S = 3.0
+"""After an event that all agents see, their comparisons are spread over this time, times the scale factor."""
 RETRY_S_MIN = 0.5
 RETRY_S_MAX = 15.0
 UNKNOWN_TOKEN_S_MIN = 2.0
@@ -81,6 +83,18 @@ class AntiEntropy:
         """Compare everything now, because servers appeared or the catalog may have lost this node."""
         self._full_wanted = True
         self._wake.set()
+
+    def trigger_staggered(self) -> None:
+        """Compare everything after a random delay, because all agents have the same reason."""
+        delay_s = self._rng.uniform(0, STAGGER_S * scale_factor(self._cluster_size()))
+        asyncio.get_running_loop().call_later(delay_s, self.trigger_full)
+
+    def server_joined(self) -> None:
+        """Compare everything: at once in a small cluster, and staggered in a large one."""
+        if self._cluster_size() <= SCALE_THRESHOLD:
+            self.trigger_full()
+        else:
+            self.trigger_staggered()
 
     async def settled(self) -> None:
         """Wait until the servers were sent everything that is registered here now.

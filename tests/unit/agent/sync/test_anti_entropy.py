@@ -58,6 +58,24 @@ def test_scale_factor_is_the_references(nodes: int, factor: int) -> None:
     assert scale_factor(nodes) == factor
 
 
+@pytest.mark.parametrize(("nodes", "spread_s"), [(128, 0), (129, 6), (5000, 21)])
+def test_large_clusters_spread_their_comparisons_for_a_new_server(
+    nodes: int, spread_s: int
+) -> None:
+    async def run() -> None:
+        sync, clock, delays_s = _Agent().sync, asyncio.get_running_loop().time, list[float]()
+        began = clock()
+        sync._cluster_size = lambda: nodes
+        sync.trigger_full = lambda: delays_s.append(clock() - began)  # type: ignore[method-assign]
+        for _ in range(nodes):
+            sync.server_joined()
+        await asyncio.sleep(60)
+        assert len(delays_s) == nodes
+        assert (round(min(delays_s)), round(max(delays_s))) == (0, spread_s)
+
+    virtual_time.run(run())
+
+
 def test_registers_node_services_and_checks_and_removes_strangers() -> None:
     async def run() -> None:
         agent = _Agent()
