@@ -41,6 +41,8 @@ end
 DNS_IN_FLIGHT = 16
 CHANGES_PER_S = 100
 WATCHES = "1,000 watches, 100 changes a second"
+_LATE_S = 5.0
+"""A change that has not reached its watcher this long after the last write counts as missed."""
 _PARK_S = 2.0
 """The time that blocking queries get to reach the servers."""
 
@@ -137,8 +139,10 @@ def rows(options: argparse.Namespace) -> Iterator[Row]:
             delay = Row(f"{WATCHES}: median delay, ms", 2.8, less_is_better=True)
             cpu = Row(f"{WATCHES}: CPU, ms/s", 1.5, less_is_better=True)
             for name, agents in turns:
-                delay_ms, cpu_ms = uvloop.run(_watch_all(agents, 2 * options.seconds))
-                print(f"  {name}: {delay_ms:.1f} ms, CPU {cpu_ms:.0f} ms/s", file=sys.stderr)
+                delay_ms, cpu_ms, missed = uvloop.run(_watch_all(agents, 2 * options.seconds))
+                print(f"  {name}: {delay_ms:.1f} ms, {missed} changes missed", file=sys.stderr)
+                if missed and name == "ours":
+                    raise SystemExit("bench: watches of proconsul missed changes")
                 delay.add(name, delay_ms)
                 cpu.add(name, cpu_ms)
             yield from (delay, cpu)
@@ -160,10 +164,10 @@ def _rate(name: str, load: Load, agents: Datacenter, seconds: int) -> float:
     return rate
 
 
-async def _watch_all(agents: Datacenter, seconds: int) -> tuple[float, float]:
-    """Returns the median ms from the start of a write to its watcher, and the CPU of all agents in ms/s."""
+async def _watch_all(agents: Datacenter, seconds: int) -> tuple[float, float, int]:
+    """Returns the median ms from a write to its watcher, all agents' CPU in ms/s, and the missed changes."""
     written: dict[int, float] = {}
-    delays_s: asyncio.Queue[float] = asyncio.Queue()
+    delays_s: list[float] = []
     ready = asyncio.Barrier(SERVICES + 1)
 
     async def watch(service: int) -> None:
@@ -174,7 +178,7 @@ async def _watch_all(agents: Datacenter, seconds: int) -> tuple[float, float]:
             while True:
                 response = await http.request("GET", f"{path}?index={response.index}")
                 if service in written and str(written[service]).encode() in response.body:
-                    delays_s.put_nowait(time.perf_counter() - written.pop(service))
+                    delays_s.append(time.perf_counter() - written.pop(service))
 
     changed = random.sample(range(SERVICES), min(SERVICES, seconds * CHANGES_PER_S))
     async with asyncio.timeout(beside.START_S), asyncio.TaskGroup() as group:
@@ -187,10 +191,13 @@ async def _watch_all(agents: Datacenter, seconds: int) -> tuple[float, float]:
                 await asyncio.sleep(began + number / CHANGES_PER_S - time.perf_counter())
                 written[service] = now = time.perf_counter()
                 await http.request("PUT", "/v1/txn", [check(service, 0, str(now))])
-        median_s = statistics.median([await delays_s.get() for _ in changed])
+        deadline = time.perf_counter() + _LATE_S
+        while written and time.perf_counter() < deadline:  # noqa: ASYNC110 - only the last few changes
+            await asyncio.sleep(0.01)
         cpu_s = sum(a.cpu_s() for a in agents.agents) - before_s
         for watcher in watchers:
             watcher.cancel()
     # Consul keeps abandoned queries until they wake, which must not burden its next round.
     transact(agents.servers.leader(), [check(n, 0, str(began)) for n in range(SERVICES)])
-    return median_s * 1e3, cpu_s * 1e3 * CHANGES_PER_S / len(changed)
+    median_s = statistics.median(delays_s + [_LATE_S] * len(written))
+    return median_s * 1e3, cpu_s * 1e3 * CHANGES_PER_S / len(changed), len(written)
