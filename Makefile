@@ -21,6 +21,7 @@ help:
 	@echo "make sim RUNS=n     Raft in n simulated worlds of faults; SEED=n is the first one's"
 	@echo "make hold           hostile requests, and how long other clients wait meanwhile"
 	@echo "make bench          speed and memory beside real Consul; CONSUL=path adds a later one"
+	@echo "make docs           the searchable documentation, into build/site"
 	@echo "make screenshots    pictures of the console, into build/screenshots and docs/console"
 	@echo "make lint lock peers format clean"
 
@@ -111,6 +112,11 @@ format: setup
 	$(BIN)/ruff check --fix
 	$(BIN)/ruff format
 	scripts/get-console-tools && $(NODE_BIN)/prettier --write --log-level warn $(CONSOLE)
+
+.PHONY: docs
+docs: setup
+	$(BIN)/python -m mkdocs build
+	@echo "Open build/site/index.html in a browser"
 
 screenshots: setup peers
 	$(BIN)/python tests/e2e/console_screenshots.py

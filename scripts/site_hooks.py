@@ -50,6 +50,8 @@ def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
 
     def translate(link: re.Match[str]) -> str:
         target = posixpath.normpath(posixpath.join(source, link[0]))
-        return posixpath.relpath(moved.get(target) or posixpath.relpath(target, "docs"), folder or ".")
+        return posixpath.relpath(
+            moved.get(target) or posixpath.relpath(target, "docs"), folder or "."
+        )
 
     return RELATIVE_LINK.sub(translate, markdown)
