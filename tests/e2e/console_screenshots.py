@@ -20,6 +20,8 @@ PICTURES = ROOT / "build/screenshots"
 DOCUMENTED = (
     "federation",
     "broken-federation-dark",
+    "broken-services",
+    "recovered-timeline",
     "path-test",
     "what-if",
     "service",
@@ -51,8 +53,6 @@ def healthy(console: Console, token: str) -> None:
 
 
 def broken(console: Console, world: World) -> None:
-    console.visit("services")
-    console.shows("storefront")
     console.visit("nodes?dc=singapore")
     console.shows("singapore-app1")
     world.envoy(world.gateways("singapore")[0]).kill()
@@ -63,16 +63,33 @@ def broken(console: Console, world: World) -> None:
         ("what-if?datacenter=virginia", "incomplete"),
         ("certificates", "incomplete"),
         ("keys?dc=singapore", "singapore does not answer"),
-        ("federation", "singapore-g1: fails"),
+        ("timeline", "Link virginia → singapore failed"),
+        ("federation", "no failover"),
     ):
         console.visit(address)
         console.shows(text)
         expect(console.page.get_by_label("virginia: unknown", exact=True)).to_have_count(0)
         photograph(console, f"broken-{address.partition('?')[0]}")
+    console.visit("services?service=shipping")
+    console.shows("singapore (unknown)")
+    photograph(console, "broken-service")
+    world.start_envoy(world.gateways("singapore")[0])
+    world.api(world.servers()[0]).request("POST", "/v1/operator/raft/transfer-leader")
+    console.visit("timeline")
+    console.shows("Link virginia → singapore recovered")
     world.kill_host(world.servers("frankfurt")[2])
     console.visit("servers")
     console.shows("What to do")
     photograph(console, "broken-servers")
+    console.visit("federation")
+    console.shows("Server frankfurt-s3 in frankfurt fails")
+    photograph(console, "degraded-federation")
+    console.visit("timeline")
+    console.shows("Server frankfurt-s3 failed")
+    world.start_host(world.servers("frankfurt")[2])
+    console.shows("Server frankfurt-s3 restarted")
+    console.page.wait_for_timeout(15_000)
+    photograph(console, "recovered-timeline")
     world.kill_host(world.servers("frankfurt")[0])
     console.shows("The agent does not answer")
     photograph(console, "broken-agent")

@@ -29,10 +29,11 @@ SERVICES = {
     "ledger": (("frankfurt",), ["pci", "postgres"]),
     "inventory": (("frankfurt", "singapore"), ["grpc"]),
     "reports": (("virginia",), ["batch"]),
+    "shipping": (("singapore",), ["v2"]),
 }
 UPSTREAMS = {
     "storefront": [("checkout", ""), ("cart", ""), ("search", "")],
-    "checkout": [("payments", "frankfurt"), ("cart", "")],
+    "checkout": [("payments", "frankfurt"), ("cart", ""), ("shipping", "singapore")],
     "payments": [("ledger", "frankfurt")],
     "reports": [("payments", "")],
 }

@@ -225,7 +225,10 @@ OTHERS = (
 
 
 def _findings(site: Site, host: Host, path: str) -> set[str]:
-    """Returns the causes at the top of a report, each with its suspects, or `OK`."""
+    """Returns the causes at the top of a report, each with its suspects, or `OK`.
+
+    The matrix has to group them as one cause.
+    """
     try:
         status, _, body = site.world.api(host, 30.0).request("GET", f"/v1/internal/{path}")
     except OSError:
@@ -235,6 +238,10 @@ def _findings(site: Site, host: Host, path: str) -> set[str]:
     report = json.loads(body)
     if report.get("Healthy") or OK in (report.get("State"), report.get("Verdict")):
         return {OK}
+    if len(causes := report.get("Causes", ())) > 1:
+        return {
+            f"one of several causes: {cause['ID']} {cause['Problem']['Cause']}" for cause in causes
+        }
     rows = [report, *report.get("Datacenters", ()), *report.get("Links", ())]
     problems = [p for row in rows for p in (row, row.get("Problem"), *row.get("Problems", ())) if p]
     return {" ".join((p["Cause"], *p.get("Suspects", ()))) for p in problems if "Cause" in p}

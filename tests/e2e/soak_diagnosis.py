@@ -74,7 +74,7 @@ def test_the_console_shows_a_wrong_wan_address_with_its_remedy(site: Site) -> No
     with chromium() as browser, tab(browser, site.world.url(server), ACL.master) as console:
         wrong_wan_address(site, gateway)
         console.visit("federation")
-        console.shows("Return route")
+        console.shows("The route through a gateway of dc2 fails")
         console.shows("do not reach it at 192.0.2.99:8443")
         console.shows("-wan-address <WAN address>")
         console.visit("path-test?from=service:web@dc1&to=service:api@dc2")

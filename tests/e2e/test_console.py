@@ -14,6 +14,7 @@ from console_browser import PHONE, Console, chromium, tab
 from console_world import register_many, shop, token_with
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from e2e_support import status_shows
 from issuer_support import Issuer
 from playwright.sync_api import Browser, expect
 
@@ -381,6 +382,35 @@ def test_a_killed_gateway_turns_red_and_old_responses_show_their_age(
     console.shows("Datacenter singapore does not answer")
     console.shows("You see the answer from")
     console.shows("singapore-app1")
+
+
+def test_a_first_visitor_sees_one_cause_the_unknown_services_and_the_history(
+    browser: Browser, world: World, api: Api
+) -> None:
+    rules = """operator = "read"
+        node_prefix "" { policy = "read" }
+        service_prefix "" { policy = "read" }
+        service_prefix "bulk-" { policy = "deny" }
+        service "inventory" { policy = "deny" }"""
+    token, client = token_with(api, "visitor", rules), world.gateways("frankfurt")[0]
+    world.envoy(world.gateways("singapore")[0]).kill()
+    with tab(browser, world.url(client), token) as console:
+        console.visit("services")
+        expect(console.row("shipping")).to_contain_text("singapore: unknown")
+        console.shows("It was last seen")
+        console.shows("Warning 1+")
+        expect(console.row("inventory")).to_have_count(0)
+        console.visit("federation")
+        expect(console.page.locator(".cause summary")).to_contain_text(["Gateway singapore-g1"])
+        console.shows("1 cause")
+        console.shows("Affects 4 services in singapore")
+        console.shows("checkout → shipping from virginia, no failover")
+        expect(console.page.locator(".figures .bad").last).to_have_text("Gateways1 of 3 failing")
+        console.follow("When did it begin?")
+        console.shows("Link virginia → singapore failed")
+        console.page.evaluate(peers.axe().read_text())
+        console.evaluates(VIOLATIONS, [], argument=["wcag2a", "wcag2aa"])
+    status_shows(world, world.servers()[0], 1, "singapore, not available elsewhere: shipping")
 
 
 def test_the_page_outlives_its_agent(console: Console, world: World) -> None:

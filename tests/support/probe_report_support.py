@@ -7,6 +7,7 @@ from typing import Any
 
 from proconsul.diagnostics.probes.client import ProbeClient
 from proconsul.domain.autopilot import SERF_ALIVE, OperatorHealthReply, ServerHealth
+from proconsul.domain.history import LastKnown
 from proconsul.domain.operator import DEFAULT_AUTOPILOT, RaftConfigurationResponse, RaftServer
 from proconsul.federation import reports
 from proconsul.rpc import methods
@@ -49,6 +50,8 @@ class Servers:
         if method == methods.CATALOG_LIST_DATACENTERS:
             return list(self.probes)
         assert request.token == "secret"
+        if method == methods.FEDERATION_LAST_KNOWN:
+            return LastKnown()
         if request.datacenter in self.silent:
             await asyncio.Event().wait()
         for key in (request.datacenter, getattr(request, "node", ""), method):

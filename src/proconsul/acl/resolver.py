@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Hashable
-from functools import lru_cache
+from functools import lru_cache, partial
 from weakref import WeakValueDictionary
 
 from proconsul.acl.remote_rows import AclRemoteError, Environment, RemoteRows, Until
@@ -115,6 +115,24 @@ class TokenResolver:
         if self._changes == changes:  # a change in the meantime may be missing from the result
             self._cache(secret, found, until.deadline)
         return found
+
+    async def resolve_in(self, datacenter: str, secret: str, *, default_allow: bool) -> Authorizer:
+        """Returns the permissions that a token has in another datacenter, with that one's default policy.
+
+        A local token is anonymous there. No down policy applies: it raises `AclRemoteError` instead, and
+        otherwise as `known` does.
+        """
+        if not self.enabled:
+            return EVERYTHING
+        find = partial(self._rows.policies_of, datacenter=datacenter)
+        token, policies = await self._rows.with_token(secret or ANONYMOUS_SECRET, Until(), find)
+        if token.local:
+            _, policies = await self._rows.with_token(ANONYMOUS_SECRET, Until(), find)
+        if default_allow == self._default_allow:
+            return await self._authorizer_of(policies)
+        return await compute(
+            lambda: Authorizer(self.merged_rules(policies), default_allow=default_allow)
+        )
 
     def is_down_policy(self, authorizer: Authorizer) -> bool:
         """Returns True if `resolve` gave this authorizer because no server could check the token."""

@@ -93,15 +93,17 @@ class TokenRows:
                 continue
         raise errors.PermissionDeniedError
 
-    async def policies_of(self, token: ACLToken, until: Until) -> list[ACLPolicy]:
-        """All policies of a token that are valid here, also those that its identities stand for."""
+    async def policies_of(
+        self, token: ACLToken, until: Until, datacenter: str = ""
+    ) -> list[ACLPolicy]:
+        """All policies of a token that are valid here or in `datacenter`, also those of its identities."""
         if not has_links(token):
             embedded = embedded_policy(token)
             return [] if embedded is None else [embedded]
         roles = await self.roles_of(token, until)
         ids = linked_policies(token, roles)
         linked = await self._linked(self._source.policy, self._remote.policies, token, ids, until)
-        return valid_policies(token, roles, linked, self._env.datacenter)
+        return valid_policies(token, roles, linked, datacenter or self._env.datacenter)
 
     async def roles_of(self, token: ACLToken, until: Until) -> list[ACLRole]:
         ids = [link.id for link in token.roles or ()]

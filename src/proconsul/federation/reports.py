@@ -41,6 +41,7 @@ class Probe(ReportRecord, frozen=True):
     needed_name: str = ""
     offered_names: tuple[str, ...] = ()
     suspects: tuple[str, ...] = ()
+    fault: str = ""
     inbound: bool = False
     """True for a fault of the route back to the server that reports."""
 

@@ -15,6 +15,7 @@ The report is the JSON of `GET /v1/internal/federation-status` and of `federatio
     Certificates[]   that this server uses: Use, Subject, ValidUntil, EndsSoon, Remedy
     Datacenters[]    Datacenter, Primary, Local, <outcome>, Leader, AliveServers, FailedServers,
                      FederationState (null or Gateways, UsableGateways, ModifyIndex, PrimaryModifyIndex)
+      CutBy[]            the faults that stop calls from or to it, as in Fault
       Problems[]         that stop calls although it is reachable: a failure, and Inbound
       Warnings[]         failures that calls get around: some of its gateways cannot be reached
       Servers[]          Node, Address, Status, <outcome>
@@ -26,7 +27,8 @@ The report is the JSON of `GET /v1/internal/federation-status` and of `federatio
 
 An <outcome> is Reachable and RoundTripMS. If it failed, it also has Hop, Cause, Reason and Remedy, perhaps
 Suspects, and for certificates NeededName and OfferedNames. A server or gateway that answered has Peer:
-Address, and for TLS ServerName, Names and ALPN. Times are in RFC 3339.
+Address, and for TLS ServerName, Names and ALPN. Times are in RFC 3339. Failures with the same Fault, such as
+`gateway/dc2`, have one cause.
 """
 
 from __future__ import annotations
@@ -45,6 +47,7 @@ from proconsul.federation.locator import (
     GatewayLocator,
 )
 from proconsul.federation.replicator import ReplicationStatus
+from proconsul.federation.status_blame import add_faults
 from proconsul.federation.status_causes import (
     Cause,
     is_silent,
@@ -174,6 +177,7 @@ async def gather(
     rows = await run_concurrently(
         "federation-status", [part.report(home) for part in parts.values()]
     )
+    add_faults(server.datacenter, rows)
     locator = server.locator
     return {
         "Datacenter": server.datacenter,

@@ -112,6 +112,8 @@ class Failure(Struct, frozen=True):
     """True if the connection stayed open without a response. A gateway without a route closes it."""
     suspects: tuple[Suspect, ...] = ()
     """The faults that the evidence leaves open, if the cause alone does not name one."""
+    gateway_of: str = ""
+    """The datacenter of the faulty gateway, for causes that occur at either end of a route."""
 
     def as_json(self) -> dict[str, Any]:
         """Returns the fields that describe the failure in a row of the report."""
@@ -124,6 +126,8 @@ class Failure(Struct, frozen=True):
         }
         if self.gateway:
             out["Gateway"] = self.gateway
+        if self.gateway_of:
+            out["GatewayOf"] = self.gateway_of
         if self.suspects:
             out["Suspects"] = [suspect.value for suspect in self.suspects]
         if self.needed:

@@ -112,7 +112,13 @@ class GatewayGroup(Struct, frozen=True):
             f"sidecars of {self.datacenter} do not use it"
         )
         remedy = restart_agent([row.node.node for row in self.rows])
-        return Failure(DialStage.NO_GATEWAY, Cause.GATEWAY_AGENT_DOWN, reason, remedy)
+        return Failure(
+            DialStage.NO_GATEWAY,
+            Cause.GATEWAY_AGENT_DOWN,
+            reason,
+            remedy,
+            gateway_of=self.datacenter,
+        )
 
     def announced(self, banner: Banner | None) -> Failure | None:
         """Returns the fault that a gateway states in its banner, if any."""
@@ -121,7 +127,11 @@ class GatewayGroup(Struct, frozen=True):
         if banner is Banner.SERVERS_NOT_EXPOSED:
             reason = f"{self.name} was started without -expose-servers"
             return Failure(
-                DialStage.SNI, Cause.SERVERS_NOT_EXPOSED, reason, self.restart(exposes=False)
+                DialStage.SNI,
+                Cause.SERVERS_NOT_EXPOSED,
+                reason,
+                self.restart(exposes=False),
+                gateway_of=self.datacenter,
             )
         problem = (
             "lacks service:read or node:read, so it routes only to what it may read"
@@ -135,6 +145,7 @@ class GatewayGroup(Struct, frozen=True):
             f"{self.name} runs, but its token {problem}",
             f"on a server of the primary, run `proconsul acl token create -service-identity {service}`; "
             + self.restart(new_token=True),
+            gateway_of=self.datacenter,
         )
 
     def unreached(self, caller: str, gateway: str) -> Failure:

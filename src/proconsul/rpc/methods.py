@@ -14,6 +14,7 @@ from proconsul.domain import coordinate as co
 from proconsul.domain import enrolment as en
 from proconsul.domain import federation as f
 from proconsul.domain import gateways as gw
+from proconsul.domain import history as h
 from proconsul.domain import intention as ixn
 from proconsul.domain import invitations as inv
 from proconsul.domain import kv, txn
@@ -158,6 +159,9 @@ FEDERATION_STATE_LIST_MESH_GATEWAYS = Method(
 INTERNAL_FEDERATION_SURVEY = Method(
     "Internal.FederationSurvey", f.ServerReportRequest, f.ServerReport, _HERE
 )
+FEDERATION_HISTORY = Method("Federation.History", f.ServerReportRequest, f.ServerReport, _HERE)
+FEDERATION_LAST_KNOWN = Method("Federation.LastKnown", h.LastKnownRequest, h.LastKnown, _HERE)
+FEDERATION_SERVICE_NAMES = Method("Federation.ServiceNames", h.NameExchange, h.NameUpdates, _HERE)
 INTERNAL_SERVER_DETAILS = Method(
     "Internal.ServerDetails", f.ServerReportRequest, f.ServerReport, _HERE
 )

@@ -19,6 +19,9 @@ from proconsul.server.config_entries.endpoints import config_entries
 from proconsul.server.config_entries.ranking import datacenter_ranking
 from proconsul.server.enrolment.endpoints import enrolment
 from proconsul.server.federation_states.endpoints import federation_states
+from proconsul.server.history.endpoints import history
+from proconsul.server.history.recorder import Recorder
+from proconsul.server.history.service_names import ServiceNames
 from proconsul.server.intentions.endpoints import intentions
 from proconsul.server.intentions.migration import intention_migration
 from proconsul.server.kv.endpoints import key_value_store
@@ -71,10 +74,13 @@ def subsystems(server: Server) -> list[Subsystem]:
     promotions = Promotions(
         context, server.raft, planner, partial(catch_up, replicators, server.leadership.reassert)
     )
+    recorder = Recorder(context, network, server.routes)
+    names = ServiceNames(context, network.router, server.routes, server.role_exchange, recorder)
     return [
         promotion(context, promotions, planner, server.role_exchange),
         *found,
         removal(context, network.gossip, server.role_exchange),
+        history(context, relay, server.acl, recorder, names),
         replication(context, replicators),
         reports(context, relay, port, replicators, server.raft, server.views),
     ]

@@ -27,6 +27,9 @@ VECTORS = [
 MAP_HEADS = {bytes((head,)) for head in (*range(0x80, 0x90), 0xDE, 0xDF)}
 ELSEWHERE = {
     "Internal.FederationSurvey",
+    "Federation.History",
+    "Federation.LastKnown",
+    "Federation.ServiceNames",
     "Status.Clock",
     "Subscription.Change",
     "Subscription.Poll",

@@ -19,6 +19,7 @@ from proconsul.domain import catalog
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
 from proconsul.domain.acl.rules import NO_RULES
 from proconsul.domain.errors import DomainError
+from proconsul.domain.history import LastKnown
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.runtime.scope import TaskScope
@@ -39,6 +40,8 @@ class Servers:
     async def _rpc(self, method: Method, request: Any) -> Any:
         if method == methods.CATALOG_LIST_DATACENTERS:
             return list(self.states)
+        if method == methods.FEDERATION_LAST_KNOWN:
+            return LastKnown({"dc2": 1e9}, ["old"])
         if request.datacenter == self.silent:
             await asyncio.Event().wait()
         if request.min_query_index:
@@ -75,20 +78,27 @@ def test_only_a_visible_change_makes_a_new_version() -> None:
     virtual_time.run(scenario())
 
 
-def test_a_silent_datacenter_delays_nothing_and_keeps_its_last_rows() -> None:
+def test_a_silent_datacenter_delays_nothing_and_its_services_become_unknown() -> None:
     async def scenario() -> None:
         async with TaskScope("test") as scope:
             servers = Servers(scope)
             servers.silent = "dc2"
             assert [dc.status for dc in (await servers.next()).datacenters] == ["ok", "loading"]
             assert asyncio.get_running_loop().time() < FIRST_RESPONSE_TIMEOUT_S + 0.1
-            assert (await servers.next()).datacenters[1].status == "unreachable"
+            first = await servers.next()
+            assert first.datacenters[1].status == "unreachable"
+            assert [(row.name, row.unknown) for row in first.services] == [
+                ("api", ()),
+                ("old", ("dc2",)),
+            ]
             servers.silent = ""
             assert (await servers.next()).datacenters[1].status == "ok"
             servers.silent = "dc2"
             listing = await servers.next()
             assert listing.datacenters[1].last_contact is not None
-            assert "dc2" in listing.services[0].instances
+            assert listing.services == [
+                ServiceRow("api", "", False, [], {"dc1": (1, 0, 0)}, ("dc2",))
+            ]
 
     virtual_time.run(scenario())
 

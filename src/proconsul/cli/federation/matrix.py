@@ -9,6 +9,7 @@ from typing import Any
 from proconsul.cli import mesh_why
 from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
 from proconsul.cli.errors import UsageError, error_prefix
+from proconsul.cli.federation.impact import FAULTS_MAX, affected
 from proconsul.cli.reports import failing_part, printable, table, two_ends
 from proconsul.config.goflags import Parsed, bool_flag
 
@@ -22,7 +23,9 @@ def _matrix(parsed: Parsed) -> int:
         raise UsageError("The matrix shows all datacenters, and takes no arguments")
     with error_prefix("Error querying the matrix"):
         report = connect(parsed).get("/v1/internal/federation/matrix")
-    out(json.dumps(report, indent=4) if parsed["json"] else "\n\n".join(_paragraphs(report)))
+    out(
+        json.dumps(report, indent=4) if parsed["json"] else "\n\n".join(_paragraphs(parsed, report))
+    )
     return _EXIT_STATUS[report["State"]]
 
 
@@ -38,7 +41,7 @@ def _test(parsed: Parsed) -> int:
     return _EXIT_STATUS[report["Verdict"]]
 
 
-def _paragraphs(report: _Row) -> Iterator[str]:
+def _paragraphs(parsed: Parsed, report: _Row) -> Iterator[str]:
     datacenters = report["Datacenters"]
     yield from table(
         ["Datacenter", "State", "Leader", "Servers", "Gateways", "View"],
@@ -54,20 +57,20 @@ def _paragraphs(report: _Row) -> Iterator[str]:
         for kind in row["Replication"]
     ]
     yield from table(["Replica", "Kind", "State", "Lag", "Last success"], replicas)
-    yield from _problems(report)
+    yield from _causes(parsed, report)
     if report["Omitted"]:
         yield f"{report['Omitted']} more datacenters are not shown."
 
 
 def _summary(row: _Row, primary: str) -> list[str]:
-    is_old = row["View"] in {"unreachable", "pending"} and row["AgeSeconds"] is not None
+    is_old = row["View"] in {"unreachable", "pending"} and row.get("LastSeenSeconds") is not None
     return [
         row["Name"] + (" (primary)" if row["Name"] == primary else ""),
         _state(row),
         row["Leader"] or "-",
         _count(row["Servers"]),
         _count(row["Gateways"]),
-        row["View"] + (f", last seen {row['AgeSeconds']} s ago" if is_old else ""),
+        row["View"] + (f", last seen {row['LastSeenSeconds']} s ago" if is_old else ""),
     ]
 
 
@@ -96,22 +99,15 @@ def _lag(kind: _Row) -> str:
     return f"{kind['LagRows']} rows, {kind['LagIndexes']} indexes"
 
 
-def _problems(report: _Row) -> Iterator[str]:
-    """Yields each problem once, with everything that it affects."""
-    rows = [(f"{link['From']} to {link['To']}", link) for link in report["Links"]]
-    for datacenter in report["Datacenters"]:
-        name = datacenter["Name"]
-        rows.append((name, datacenter))
-        rows += [(f"server {row['Node']} in {name}", row) for row in datacenter["Servers"]]
-        rows += [(f"gateway {row['Address']} in {name}", row) for row in datacenter["Gateways"]]
-        rows += [(f"replication in {name}", row) for row in datacenter["Replication"]]
-    affected: dict[tuple[str, str], dict[str, None]] = {}
-    for label, row in rows:
-        if problem := row["Problem"]:
-            text = f"{problem['Cause']}: {problem['Reason']}"
-            affected.setdefault((text, problem["Remedy"]), {})[label] = None
-    for (text, remedy), labels in affected.items():
-        lines = [f"{', '.join(labels)}:", f"  {text}", f"  what to do: {remedy or 'Ask again.'}"]
+def _causes(parsed: Parsed, report: _Row) -> Iterator[str]:
+    """Yields each cause once, with everything that it affects."""
+    for position, cause in enumerate(report.get("Causes", ())):
+        problem = cause["Problem"]
+        lines = [f"{cause['Title']}:", f"  {problem['Cause']}: {problem['Reason']}"]
+        if cause["Symptoms"]:
+            lines.append(f"  noticed at: {', '.join(cause['Symptoms'])}".replace("→", "to"))
+        lines.append(f"  what to do: {problem['Remedy'] or 'Ask again.'}")
+        lines += affected(parsed, cause["Links"]) if position < FAULTS_MAX else ()
         yield "\n".join(map(printable, lines))
 
 

@@ -8,6 +8,7 @@ from typing import Any
 
 from proconsul.cli.command import CLIENT_FLAGS, Command, columnize, connect, out
 from proconsul.cli.errors import error_prefix
+from proconsul.cli.federation.impact import FAULTS_MAX, affected
 from proconsul.cli.reports import failing_part
 from proconsul.config.goflags import Parsed, bool_flag
 
@@ -19,7 +20,24 @@ def _show(parsed: Parsed) -> int:
     with error_prefix("Error querying federation status"):
         report = connect(parsed).get("/v1/internal/federation-status")
     out(json.dumps(report, indent=4) if parsed["json"] else "\n".join(render(report)))
+    if not parsed["json"]:
+        _show_impact(parsed, report)
     return 0 if report["Healthy"] else 1
+
+
+def _show_impact(parsed: Parsed, report: dict[str, Any]) -> None:
+    """Comes after the diagnosis, which must not wait for the catalogs."""
+    here, links = report["Datacenter"], dict[str, list[str]]()
+    for row in report["Datacenters"]:
+        inbound = {
+            problem.get("Fault") for problem in row.get("Problems", ()) if problem.get("Inbound")
+        }
+        for fault in row.get("CutBy", ()):
+            ends = (row["Datacenter"], here) if fault in inbound else (here, row["Datacenter"])
+            links.setdefault(fault, []).append("/".join(ends))
+    for fault, cut in list(links.items())[:FAULTS_MAX]:
+        part, routes = fault.strip("/").replace("/", " of "), ", ".join(cut).replace("/", " to ")
+        out("\n".join(["", f"Cause: {part}, on the route from {routes}", *affected(parsed, cut)]))
 
 
 def render(report: dict[str, Any]) -> Iterator[str]:
@@ -45,8 +63,17 @@ def render(report: dict[str, Any]) -> Iterator[str]:
             *(_summary(row) for row in report["Datacenters"]),
         ]
     )
+    # Each fault is explained under one datacenter. Our own knows most about its parts.
+    explained_under: dict[str, str] = {}
+    for row in sorted(report["Datacenters"], key=lambda row: not row["Local"]):
+        for failure in (row, *row.get("Problems", ()), *row["Gateways"]):
+            if "Fault" in failure:
+                explained_under.setdefault(failure["Fault"], row["Datacenter"])
     for row in report["Datacenters"]:
-        yield from _details(row)
+        elsewhere = {
+            fault: name for fault, name in explained_under.items() if name != row["Datacenter"]
+        }
+        yield from _details(row, elsewhere)
 
 
 def _promotion(status: dict[str, Any]) -> Iterator[str]:
@@ -112,9 +139,17 @@ def _gateways(gateways: list[dict[str, Any]]) -> str:
     return f"{sum(gateway['Reachable'] for gateway in gateways)} of {len(gateways)} work"
 
 
-def _details(row: dict[str, Any]) -> Iterator[str]:
+def _details(row: dict[str, Any], elsewhere: dict[str, str]) -> Iterator[str]:
+    """`elsewhere` has the faults that are explained under another datacenter, with its name."""
     failures = [row, *row.get("Problems", ()), *row.get("Warnings", ())]
-    lines = [line for failure in failures for line in _failure(failure, "  ")]
+    lines: list[str] = []
+    for failure in failures:
+        if other := elsewhere.get(failure.get("Fault")):
+            lines.append(f"  {failing_part(failure)} fails ({failure['Cause']}): see {other}")
+        else:
+            lines += _failure(failure, "  ")
+    # A fault that cuts the whole datacenter off is not repeated for each server and gateway.
+    explained = {*elsewhere, *(fault for fault in row.get("CutBy", ()) if not row["Local"])}
     table = [
         [
             f"  gateway {gateway['Address']}",
@@ -134,11 +169,13 @@ def _details(row: dict[str, Any]) -> Iterator[str]:
         lines.append(
             f"  server {server['Node']} at {server['Address']}: {server['Status']}, {state}"
         )
-        if server.get("Reason") not in shown_reasons:
+        if server.get("Reason") not in shown_reasons and server.get("Fault") not in explained:
             lines += _failure(server, "    ")
     for gateway in row["Gateways"]:
-        if not gateway["Reachable"] and not any(
-            gateway["Reason"] in text for text in shown_reasons
+        if (
+            not gateway["Reachable"]
+            and gateway.get("Fault") not in explained
+            and not any(gateway["Reason"] in text for text in shown_reasons)
         ):
             shown_reasons.add(gateway["Reason"])
             lines.append(f"  gateway {gateway['Address']}:")
@@ -181,9 +218,10 @@ COMMAND = Command(
 Usage: proconsul federation status [options]
 
   Shows every datacenter as seen from the agent's server: reachable, or which hop on
-  the way fails, why, and what to do about it. The exit status is 0 if all are
-  reachable in both directions, 1 if one is not, if clocks differ, or if this
-  datacenter cannot replicate the primary's data, and 2 if the agent did not answer.
+  the way fails, why, what to do about it, and which services are affected.
+  The exit status is 0 if all are reachable in both directions, 1 if one is not, if
+  clocks differ, or if this datacenter cannot replicate the primary's data, and 2 if
+  the agent did not answer.
 
       $ proconsul federation status
       $ proconsul federation status -json""",

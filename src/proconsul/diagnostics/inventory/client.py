@@ -14,6 +14,7 @@ from proconsul.domain.errors import (
     CONNECT_DISABLED,
     is_permission_denied,
 )
+from proconsul.domain.history import LastKnown, LastKnownRequest
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller, with_options
@@ -80,6 +81,15 @@ class InventoryClient:
     async def datacenters(self) -> list[str]:
         """Returns the sorted names of all known datacenters. Raises one of `FAILURES`."""
         return sorted(await self.call(methods.CATALOG_LIST_DATACENTERS, DatacentersRequest()) or ())
+
+    async def last_known(self, about: str = "") -> LastKnown:
+        """Returns what a server of our datacenter remembers of another; nothing if it cannot be asked."""
+        try:
+            return await self.call(
+                methods.FEDERATION_LAST_KNOWN, LastKnownRequest(about=about), PING_S
+            )
+        except FAILURES:
+            return LastKnown()
 
     async def optional(
         self, noun: str, method: Method[RequestT, ResponseT], request: RequestT

@@ -20,7 +20,7 @@ from proconsul.diagnostics.inventory.client import (
     InventoryClient,
     cause_of,
 )
-from proconsul.diagnostics.inventory.service_rows import ServiceRow, merge, summarise
+from proconsul.diagnostics.inventory.service_rows import ServiceRow, as_unknown, merge, summarise
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import GoStruct
 from proconsul.domain.catalog import ServiceDump
@@ -101,6 +101,8 @@ class _List:
         self._client = client
         self._contacts = {datacenter: Contact(datacenter)}
         self._rows: dict[str, dict[str, ServiceRow]] = {}
+        self._read: dict[str, dict[str, ServiceRow]] = {}
+        """The rows that each datacenter itself gave last. They are newer than the servers' lists of names."""
         self._heard: dict[str, datetime] = {}
         # Starting from the clock keeps the versions of an earlier list from being used again.
         self._version = time.time_ns() // 1000
@@ -133,7 +135,9 @@ class _List:
         names = set(self._contacts)
         while self._waiting or self._clock() - self._used_at < IDLE_S:
             with suppress(*FAILURES):  # the tasks of the known datacenters report the same failure
-                names = set(await self._client.datacenters()) or names
+                listed = await self._client.datacenters()
+                # After a restart during an outage, only the history knows the missing datacenter.
+                names = {*listed, *(await self._client.last_known()).last_seen} or names
             for name in names - tasks.keys():
                 self._contacts[name] = Contact(name)
                 tasks[name] = scope.spawn(name, self._follow(name))
@@ -141,6 +145,7 @@ class _List:
                 tasks.pop(name).cancel()
                 del self._contacts[name]
                 self._rows.pop(name, None)
+                self._read.pop(name, None)
                 self._announce()
             await asyncio.sleep(PING_S)
 
@@ -150,13 +155,25 @@ class _List:
             try:
                 index, size = await self._refresh(name, index)
             except FAILURES as error:
-                index, cause = 0, cause_of(error)
-                if cause == "denied":
-                    self._rows.pop(name, None)
-                if self._contacts[name].status != cause:
-                    self._contacts[name] = Contact(name, cause, str(error), self._heard.get(name))
-                    self._announce()
+                index, size = 0, await self._note_failure(name, error)
             await asyncio.sleep(PAUSE_S * (1 + size / INSTANCES_PER_PAUSE))
+
+    async def _note_failure(self, name: str, error: Exception) -> int:
+        """Marks the datacenter's services as unknown, or drops them after a refusal. Returns their number."""
+        cause, rows, heard = cause_of(error), {}, self._heard.get(name)
+        if cause == "denied":
+            self._read.pop(name, None)
+        else:
+            known = await self._client.last_known(name)
+            last_rows = (self._rows if known.services is None else self._read).get(name, {})
+            rows = await compute(as_unknown, name, last_rows, known.services or ())
+            if unix_s := known.last_seen.get(name):
+                heard = self._heard[name] = datetime.fromtimestamp(int(unix_s), UTC)
+        contact = self._contacts[name]
+        if (contact.status, contact.last_contact, self._rows.get(name)) != (cause, heard, rows):
+            self._rows[name], self._contacts[name] = rows, Contact(name, cause, str(error), heard)
+            self._announce()
+        return len(rows)
 
     async def _refresh(self, name: str, index: int) -> tuple[int, int]:
         """Reads the next catalog after `index`. Returns its index and its number of instances."""
@@ -165,6 +182,7 @@ class _List:
         rows = await compute(summarise, name, dump.nodes or ())
         if rows != self._rows.get(name, {}) or self._contacts[name].status != "ok":
             self._rows[name], self._contacts[name] = rows, Contact(name, "ok")
+            self._read[name] = rows
             self._announce()
         return dump.index, len(dump.nodes or ())
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+
+from msgspec.structs import replace
 
 from proconsul.domain import catalog
 from proconsul.domain.base import GoStruct
@@ -18,6 +20,8 @@ class ServiceRow(GoStruct, frozen=True):
     in_mesh: bool
     tags: list[str]
     instances: dict[str, tuple[int, ...]]
+    unknown: tuple[str, ...] = ()
+    """The unreachable datacenters that had the service. They are not in `instances`."""
 
 
 def summarise(
@@ -48,6 +52,16 @@ def summarise(
     return rows
 
 
+def as_unknown(
+    datacenter: str, last_rows: Mapping[str, ServiceRow], names: Iterable[str]
+) -> dict[str, ServiceRow]:
+    """Returns the rows of an unreachable datacenter: the last ones that were read, or else just `names`."""
+    rows = last_rows or {
+        name: ServiceRow(name, "", in_mesh=False, tags=[], instances={}) for name in names
+    }
+    return {name: replace(row, instances={}, unknown=(datacenter,)) for name, row in rows.items()}
+
+
 def merge(datacenters: Sequence[Mapping[str, ServiceRow]]) -> list[ServiceRow]:
     """Returns the rows of several datacenters as one list, sorted by name."""
     rows: dict[str, ServiceRow] = {}
@@ -56,5 +70,8 @@ def merge(datacenters: Sequence[Mapping[str, ServiceRow]]) -> list[ServiceRow]:
             if (known := rows.setdefault(name, row)) is not row:
                 tags = row.tags if row.tags == known.tags else sorted({*known.tags, *row.tags})
                 in_mesh, instances = known.in_mesh or row.in_mesh, known.instances | row.instances
-                rows[name] = ServiceRow(name, known.kind, in_mesh, tags, instances)
+                kind = known.kind if known.instances else row.kind or known.kind
+                rows[name] = ServiceRow(
+                    name, kind, in_mesh, tags, instances, known.unknown + row.unknown
+                )
     return sorted(rows.values(), key=lambda row: row.name)

@@ -18,6 +18,7 @@ from proconsul.domain.federation import (
     ServerReport,
     ServerReportRequest,
 )
+from proconsul.domain.history import LastKnown, LastKnownRequest, ServerHistory
 from proconsul.domain.operator import RaftServer
 from proconsul.domain.options import DatacentersRequest, DCSpecificRequest
 from proconsul.federation.reports import ProbeReport, ServerDetails
@@ -97,6 +98,18 @@ class ProbeClient:
         """Returns the details of one server, or of any if `node` is empty."""
         method = methods.INTERNAL_SERVER_DETAILS
         return await self._report(method, datacenter, node, ServerDetails, RESPONSE_TIMEOUT_S)
+
+    async def history(self, datacenter: str, node: str) -> ProbeResult[ServerHistory]:
+        """Returns the history of one server, or of any if `node` is empty."""
+        method = methods.FEDERATION_HISTORY
+        return await self._report(method, datacenter, node, ServerHistory, RESPONSE_TIMEOUT_S)
+
+    async def last_known(self) -> ProbeResult[LastKnown]:
+        """Returns when a server of our datacenter last saw the others."""
+        request = LastKnownRequest(token=self.token)
+        return await self._call(
+            methods.FEDERATION_LAST_KNOWN, request, self.home, RESPONSE_TIMEOUT_S
+        )
 
     async def _report(
         self,

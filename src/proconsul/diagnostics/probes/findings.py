@@ -43,6 +43,7 @@ class Problem(ReportRecord, frozen=True):
     hop: str = ""
     part: str = ""
     suspects: tuple[str, ...] = ()
+    fault: str = ""
 
     @classmethod
     def from_text(cls, cause: str, reason: str, remedy: str) -> Self:
@@ -58,7 +59,13 @@ class Problem(ReportRecord, frozen=True):
         if probe.hop == DialStage.DIAL.value or not reason.partition(" ")[0].isalpha():
             reason = f"The connection fails: {reason}"
         return cls(
-            probe.cause, _sentence(reason), _sentence(remedy), probe.hop, probe.part, probe.suspects
+            probe.cause,
+            _sentence(reason),
+            _sentence(remedy),
+            probe.hop,
+            probe.part,
+            probe.suspects,
+            probe.fault,
         )
 
     @property

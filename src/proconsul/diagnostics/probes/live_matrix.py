@@ -42,6 +42,7 @@ class LiveMatrix:
         """Has the same keys as `_observations`, and always the agent's own datacenter."""
         self._listing = SingleFlight.of_task("matrix-datacenters", self._list, spawn, REFRESH_S)
         self._listed: list[str] = []
+        self._last_seen: dict[str, float] = {}
         self._matrix = SingleFlight.of_task("matrix", self._compose, spawn, TICK_S)
         self._composed_at = 0.0
         self._index = self._fingerprint = self.omitted = 0
@@ -72,7 +73,11 @@ class LiveMatrix:
         self._follow_datacenters()
         await asyncio.wait([poll.start() for poll in self._polls.values()], timeout=TICK_S)
         self._follow_datacenters()  # our own probe report may have named more of them
-        matrix = compose(self._client.home, dict(self._observations), self._wall())
+        observations = {
+            name: replace(observation, last_seen=self._last_seen.get(name, 0.0))
+            for name, observation in self._observations.items()
+        }
+        matrix = compose(self._client.home, observations, self._wall())
         if matrix.fingerprint != self._fingerprint:
             # With the time as its base, the index still grows after the agent has restarted.
             self._index = max(self._index + 1, int(self._wall() * 1000))
@@ -81,13 +86,15 @@ class LiveMatrix:
 
     async def _list(self) -> None:
         self._listed = (await self._client.datacenters()).value or self._listed
+        if known := (await self._client.last_known()).value:
+            self._last_seen = known.last_seen
 
     def _follow_datacenters(self) -> None:
         """Adds and removes datacenters. Our own probe report also knows those without a living server."""
         home = self._client.home
         probe_report = self._observations.get(home, Observation()).probe_report
         probed = [row.datacenter for row in probe_report.status.datacenters] if probe_report else []
-        names = [home, *sorted({*self._listed, *probed} - {home})]
+        names = [home, *sorted({*self._listed, *probed, *self._last_seen} - {home})]
         self.omitted = len(names[DATACENTERS_MAX:])
         wanted = set(names[:DATACENTERS_MAX])
         for name in self._polls.keys() - wanted:

@@ -12,6 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from proconsul.diagnostics.probes import matrix_rows as rows
+from proconsul.diagnostics.probes.causes import RootCause, root_causes
 from proconsul.diagnostics.probes.client import leader_of
 from proconsul.diagnostics.probes.findings import (
     NO_SUCH_DATACENTER,
@@ -47,6 +48,8 @@ class Observation(Struct, frozen=True):
     peers: list[RaftServer] = []
     seen_at: float = 0.0
     """When the data arrived, in Unix seconds; 0 if there are none."""
+    last_seen: float = 0.0
+    """When it last responded to a server of the agent's datacenter, in Unix seconds; 0 if that is unknown."""
 
     def towards(self, datacenter: str) -> DatacenterProbe | None:
         return self.probe_report.status.towards(datacenter) if self.probe_report else None
@@ -57,6 +60,7 @@ class Matrix(Struct, frozen=True):
     state: State
     datacenters: list[rows.Datacenter]
     links: list[rows.Link]
+    causes: list[RootCause]
     fingerprint: int
     """A hash of everything whose change ends a blocking query."""
 
@@ -82,7 +86,8 @@ def compose(home: str, observations: Mapping[str, Observation], now: float) -> M
         states.update(row.state for row in (datacenter, *outgoing))
         hashes.append(hash(tuple(_watched_fields(datacenter, outgoing))))
     primary = own.probe_report.status.primary_datacenter if own.probe_report else ""
-    return Matrix(primary, worst(states), datacenters, links, hash(tuple(hashes)))
+    causes = root_causes(home, primary, datacenters, links)
+    return Matrix(primary, worst(states), datacenters, links, causes, hash(tuple(hashes)))
 
 
 def _link(source: str, to: str, observation: Observation) -> rows.Link:
@@ -115,7 +120,7 @@ def _datacenter(
         gateways = evaluate(probe, observer.probe_report.gateways.get(name, ()))
     else:
         servers, gateways = _unobserved(name, observation)
-    replication = _replication(observation)
+    replication, last_seen = _replication(observation), observation.last_seen
     return rows.Datacenter(
         *_finding(observation, probe, (*servers, *gateways, *replication)),
         name=name,
@@ -127,6 +132,8 @@ def _datacenter(
         servers=servers,
         gateways=gateways,
         replication=replication,
+        last_seen=rfc3339(last_seen),
+        last_seen_seconds=max(0, int(now - last_seen)) if last_seen else None,
     )
 
 

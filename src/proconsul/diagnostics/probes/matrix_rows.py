@@ -67,6 +67,8 @@ class Datacenter(MatrixRow, frozen=True):
     servers: list[MatrixServer]
     gateways: list[MatrixGateway]
     replication: list[MatrixReplication]
+    last_seen: str | None = None
+    last_seen_seconds: int | None = None
 
 
 def is_cut(probe: DatacenterProbe) -> bool:

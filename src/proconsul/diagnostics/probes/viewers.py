@@ -9,13 +9,15 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 
 from proconsul.diagnostics.probes.client import ProbeClient
-from proconsul.diagnostics.probes.live_matrix import LiveMatrix
+from proconsul.diagnostics.probes.live_matrix import REFRESH_S, LiveMatrix
 from proconsul.diagnostics.probes.servers import ServerOverviews
+from proconsul.diagnostics.probes.timeline import Timeline, collect
 from proconsul.domain.errors import RETRY_ELSEWHERE, DomainError
 from proconsul.rpc.caller import RpcCaller
-from proconsul.runtime.single_flight import Spawn
+from proconsul.runtime.single_flight import SingleFlight, Spawn
 
 TOKENS_MAX = 32
 
@@ -26,6 +28,7 @@ class Viewer:
 
     matrix: LiveMatrix
     servers: ServerOverviews
+    timeline: SingleFlight[Timeline]
     requests: int = 0
 
 
@@ -54,4 +57,7 @@ class Viewers:
                 raise DomainError(f"{TOKENS_MAX} tokens follow the federation: {RETRY_ELSEWHERE}")
             del self._viewers[idle[0]]
         client = ProbeClient(self._rpc, token, self._home)
-        return Viewer(LiveMatrix(client, self._spawn), ServerOverviews(client))
+        timeline = SingleFlight.of_task(
+            "timeline", partial(collect, client), self._spawn, REFRESH_S
+        )
+        return Viewer(LiveMatrix(client, self._spawn), ServerOverviews(client), timeline)

@@ -200,6 +200,8 @@ def routes() -> dict[str, Route]:
         ("/v1/internal/federation-state/", POINT, GET, federation.state),
         ("/v1/internal/federation/matrix", EVERYBODY, GET, probes.matrix),
         ("/v1/internal/federation/servers", EVERYBODY, GET, probes.servers),
+        ("/v1/internal/federation/history", EVERYBODY, GET, probes.history),
+        ("/v1/internal/federation/impact", ROWS, GET, _of_inventory("impact")),
         ("/v1/internal/federation/test", ROWS, GET, probes.path),
         ("/v1/internal/federation-status", EVERYBODY, GET, federation.status),
         ("/v1/internal/mesh/why", ROWS, GET, mesh_why.why),

@@ -22,6 +22,7 @@ import { policies, roles } from "./screens/policies.js";
 import { servers } from "./screens/servers.js";
 import { services } from "./screens/services.js";
 import { sessions } from "./screens/sessions.js";
+import { timeline } from "./screens/timeline.js";
 import { tokens } from "./screens/tokens.js";
 import { whatIf } from "./screens/what-if.js";
 
@@ -35,6 +36,7 @@ const THEME_ITEM = "proconsul.theme";
 const MENU = {
   Overview: [
     { name: "federation", label: "Federation", symbol: "federation", view: federation },
+    { name: "timeline", label: "Timeline", symbol: "timeline", view: timeline },
     { name: "path-test", label: "Path test", symbol: "path", view: pathTest },
     { name: "what-if", label: "What if?", symbol: "fork", view: whatIf },
     { name: "servers", label: "Servers", symbol: "server", view: servers },

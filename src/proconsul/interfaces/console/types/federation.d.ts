@@ -28,6 +28,7 @@ export interface Datacenter extends Finding {
   Name: string;
   View: string;
   AgeSeconds: number | null;
+  LastSeenSeconds: number | null;
   Leader: string;
   Servers: Member[];
   Gateways: Member[];
@@ -47,6 +48,31 @@ export interface Matrix {
   Omitted: number;
   Datacenters: Datacenter[];
   Links: Link[];
+  Causes: Cause[];
+}
+
+export interface Cause {
+  ID: string;
+  Title: string;
+  State: string;
+  Problem: Problem;
+  Symptoms: string[];
+  Links: string[];
+}
+
+export interface Change {
+  Time: string;
+  Datacenter: string;
+  Kind: string;
+  Subject: string;
+  State: string;
+  Detail: string;
+}
+
+export interface History {
+  Now: string;
+  Datacenters: { Name: string; View: string; Problem: Problem | null; LastSeen: string | null }[];
+  Events: Change[];
 }
 
 export interface Hop extends Problem {

@@ -12,6 +12,7 @@ export interface ServiceRow {
   InMesh: boolean;
   Tags: string[];
   Instances: Record<string, [passing: number, warning: number, critical: number]>;
+  Unknown: string[];
 }
 
 export interface ServiceList {
@@ -55,6 +56,18 @@ export interface Prediction {
     After: Target | null;
   }[];
   Gaps: Remark[];
+}
+
+export interface Impact {
+  Services: { Name: string; Datacenter: string; RemainsIn: string[] }[];
+  Calls: {
+    Source: string;
+    Datacenter: string;
+    Destination: string;
+    DestinationDatacenter: string;
+    FailsOverTo: string;
+  }[];
+  Gaps: (Remark & { Cause: string })[];
 }
 
 export interface Certificate {

@@ -16,6 +16,7 @@ from proconsul.diagnostics.inventory.calls import calls as list_calls
 from proconsul.diagnostics.inventory.client import InventoryClient
 from proconsul.diagnostics.inventory.collector import collect
 from proconsul.diagnostics.inventory.facts import Inventory
+from proconsul.diagnostics.inventory.impact import impact as find_impact
 from proconsul.diagnostics.inventory.situation import Loss
 from proconsul.diagnostics.inventory.what_if import UnknownPartError
 from proconsul.diagnostics.inventory.what_if import what_if as predict
@@ -60,6 +61,24 @@ async def what_if(api: HttpApi, req: ApiRequest) -> Response:
             report = await compute(predict, inventory, loss)
         except UnknownPartError as error:
             raise bad_request(f"Bad request: {error}") from None
+    return _respond(api, req, report)
+
+
+async def impact(api: HttpApi, req: ApiRequest) -> Response:
+    """GET /v1/internal/federation/impact?links=FROM/TO,FROM/TO"""
+    authorizer = await api.agent.access.require_operator_read(api.token(req))
+    links = {link.partition("/")[::2] for link in req.first("links").split(",")}
+    if not all(map(all, links)):
+        raise bad_request("Bad request: name pairs of datacenters, as in ?links=dc1/dc3,dc2/dc3")
+    client = InventoryClient(api.agent.rpc, api.token(req))
+    async with api.inventories.slot():
+        inventory = await _inventory(api, req, authorizer, with_servers=False)
+        known = {*inventory.datacenters, *(await client.last_known()).last_seen}
+        if unknown := {name for link in links for name in link} - known:
+            raise bad_request(f"Bad request: the datacenter {min(unknown)} has never been reached")
+        silent = {to for _, to in links if inventory.datacenters.get(to) is None}
+        names = {name: (await client.last_known(name)).services or () for name in silent}
+        report = await compute(find_impact, inventory, links, names)
     return _respond(api, req, report)
 
 

@@ -1,4 +1,4 @@
-"""The matrix, the path test and the overview of servers. docs/federation-api.md describes them."""
+"""The matrix, the history, the path test and the overview of servers (docs/federation-api.md)."""
 
 from __future__ import annotations
 
@@ -27,6 +27,7 @@ async def matrix(api: HttpApi, req: ApiRequest) -> Response:
         "Omitted": viewer.matrix.omitted,
         "Datacenters": Rows(found.datacenters),
         "Links": Rows(found.links),
+        "Causes": Rows(found.causes),
     }
     return api.json(req, tree, b"X-Consul-Index: %d\r\n" % index)
 
@@ -37,6 +38,16 @@ async def servers(api: HttpApi, req: ApiRequest) -> Response:
     await load("proconsul.diagnostics.probes.viewers")
     with api.viewers.of(token) as viewer:
         return api.json(req, await viewer.servers.get(_name(req, "dc") or api.config.datacenter))
+
+
+async def history(api: HttpApi, req: ApiRequest) -> Response:
+    """GET /v1/internal/federation/history"""
+    token = await _operator_token(api, req)
+    await load("proconsul.diagnostics.probes.viewers")
+    with api.viewers.of(token) as viewer:
+        found = await viewer.timeline
+    tree = {"Now": found.now, "Datacenters": Rows(found.datacenters), "Events": Rows(found.events)}
+    return api.json(req, tree)
 
 
 async def path(api: HttpApi, req: ApiRequest) -> Response:

@@ -16,6 +16,7 @@ export const PATHS = {
   unknown: "M8 1.3L14.7 8 8 14.7 1.3 8zM6 8h4",
   federation: "M6 1.5h4v4H6zM1.5 10.5h4v4h-4zM10.5 10.5h4v4h-4zM6.8 5.5l-3 5M9.2 5.5l3 5M5.5 12.5h5",
   path: "M2 13h8.5a2.3 2.3 0 0 0 0-4.6h-5a2.2 2.2 0 0 1 0-4.4H14M12 2l2 2-2 2",
+  timeline: "M2 3.5h7M11.5 3.5H14M2 8h2.5M7 8h7M2 12.5h5M9.5 12.5H14",
   fork: "M8 14V9L3 3M8 9l5-6M3 6.5V3h3.5M13 6.5V3H9.5",
   service: "M8 1.5l5.7 3.2v6.6L8 14.5l-5.7-3.2V4.7zM2.3 4.7L8 8l5.7-3.3M8 8v6.5",
   node: "M2 3h12v8H2zM5.5 14h5M8 11v3",

@@ -1,7 +1,7 @@
 /** The boxes of which all screens consist. */
 
 import { html } from "../lib/html.js";
-import { icon } from "./icons.js";
+import { icon, toneOf } from "./icons.js";
 
 /** @import {View} from "../lib/html.js" */
 /** @import {Tone} from "./icons.js" */
@@ -36,6 +36,22 @@ export function figures(entries) {
         <div class=${tone}><dt>${label}</dt><dd>${value}${tone && icon(tone)}</dd></div>`,
       )}
     </dl>`;
+}
+
+/**
+ * A figure that counts the parts in the worst state, so that a red number is a number of failures.
+ * @param {string} label
+ * @param {{State: string}[]} parts
+ * @returns {[string, View, Tone | false]}
+ */
+export function tally(label, parts) {
+  const words = { fails: "failing", degraded: "degraded", unknown: "unknown", works: "healthy" };
+  const [worst, ...others] = Object.entries(words)
+    .map(([state, word]) => ({ state, word, amount: parts.filter(({ State }) => State === state).length }))
+    .filter(({ amount }) => amount);
+  if (!worst) return [label, "None", false];
+  const rest = others.filter(({ state }) => state !== "works").map(({ amount, word }) => `, ${amount} ${word}`);
+  return [label, html`${worst.amount}<small> of ${parts.length} ${worst.word}${rest}</small>`, toneOf(worst.state)];
 }
 
 /**

@@ -102,9 +102,9 @@ function inRows(total, { size }) {
 }
 
 /** @param {Datacenter} datacenter @param {boolean} isPrimary */
-function details({ View, AgeSeconds, Leader, Servers, Gateways }, isPrimary) {
+function details({ View, LastSeenSeconds, Leader, Servers, Gateways }, isPrimary) {
   const isSilent = ["unreachable", "pending", "denied"].includes(View);
-  const age = AgeSeconds === null ? "never" : `${duration(AgeSeconds)} ago`;
+  const age = LastSeenSeconds === null ? "unknown" : `${duration(LastSeenSeconds)} ago`;
   return html`
     <text class="caption" x="203" y="22" text-anchor="end">${isPrimary && "primary"}</text>
     <path class="rule" d="M1 36H215" />

@@ -6,7 +6,7 @@ import { poll } from "../lib/live.js";
 import { link } from "../lib/route.js";
 import { chosenDatacenter, datacenterPicker } from "../parts/controls.js";
 import { marked, status, toneOf } from "../parts/icons.js";
-import { anchor, card, facts, figures, heading, note, notice, prose, remedy } from "../parts/layout.js";
+import { anchor, card, facts, figures, heading, note, notice, prose, remedy, tally } from "../parts/layout.js";
 import { OPERATOR_READ } from "../parts/reads.js";
 import { answered } from "../parts/states.js";
 
@@ -41,14 +41,9 @@ function overview(report) {
 
 /** @param {ServersReport} report */
 function quorum({ Leader, Voters, Quorum, FailureTolerance, Servers }) {
-  const healthy = Servers.filter(({ State }) => State === "works").length;
   return figures([
     ["Leader", Leader || "None", Leader ? "good" : "bad"],
-    [
-      "Servers",
-      html`${healthy}<small>of ${Servers.length} healthy</small>`,
-      healthy === Servers.length ? "good" : "warn",
-    ],
+    tally("Servers", Servers),
     ["Quorum", html`${Quorum}<small>of ${count(Voters, "voter")}</small>`],
     ["Failures it can survive", FailureTolerance ?? "Unknown", FailureTolerance ? "good" : "warn"],
   ]);

@@ -25,7 +25,7 @@ const DECISIONS = { allow: "Allowed", deny: "Denied", depends: "By request", unk
 export function service(name) {
   const list = servicesFeed().value;
   const row = list?.Services.find(({ Name }) => Name === name);
-  const places = Object.keys(row?.Instances ?? {});
+  const places = [...Object.keys(row?.Instances ?? {}), ...(row?.Unknown ?? [])];
   const dc = places.includes(chosenDatacenter()) ? chosenDatacenter() : (places[0] ?? chosenDatacenter());
   const create = button("New intention", () => editIntention({ DestinationName: name }));
   return [
@@ -37,7 +37,7 @@ export function service(name) {
       switcher(
         "Datacenter",
         "dc",
-        places.map((place) => [place, place]),
+        places.map((place) => [place, row?.Unknown.includes(place) ? `${place} (unknown)` : place]),
         dc,
       ),
     ),

@@ -6,7 +6,7 @@ import { link, parameter } from "../lib/route.js";
 import { picker, searchBox, searched, switcher } from "../parts/controls.js";
 import { marked, status, toneOf } from "../parts/icons.js";
 import { anchor, chips, heading, notice } from "../parts/layout.js";
-import { CATALOG_READ, servicesFeed } from "../parts/reads.js";
+import { agentFeed, CATALOG_READ, servicesFeed } from "../parts/reads.js";
 import { answered, empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { service } from "./service.js";
@@ -14,6 +14,7 @@ import { service } from "./service.js";
 /** @import {ServiceList, ServiceRow} from "../../types/inventory.js" */
 
 const PLACES_MAX = 3;
+const STATES = ["critical", "warning", "unknown", "passing"];
 
 /** @type {ReturnType<typeof select> | undefined} It is kept so that scrolling does not search again. */
 let selection;
@@ -23,7 +24,7 @@ export function services() {
   return [
     heading("Services", "Every service of every datacenter."),
     answered(servicesFeed(), CATALOG_READ, (list) => [
-      list.Datacenters.map(datacenterNotice),
+      list.Datacenters.map((datacenter) => datacenterNotice(datacenter, list.Services)),
       list.Services.length
         ? serviceList(list)
         : empty("services", "Add one with `proconsul services register`.", CATALOG_READ),
@@ -31,13 +32,20 @@ export function services() {
   ];
 }
 
-/** @param {ServiceList["Datacenters"][number]} datacenter */
-function datacenterNotice({ Name, Status, Error, LastContact }) {
+/** @param {ServiceList["Datacenters"][number]} datacenter @param {ServiceRow[]} all */
+function datacenterNotice({ Name, Status, Error, LastContact }, all) {
   if (Status === "loading") return notice("unknown", `Waiting for ${Name}`);
   if (Status === "denied") return notice("warn", `${Name} refuses your token`, Error);
-  const shown = LastContact ? `You see its services from ${relative(LastContact)}.` : "Its services are missing.";
-  return (
-    Status === "unreachable" && notice("bad", `Datacenter ${Name} does not answer`, `${shown} The reason: ${Error}`)
+  if (Status === "ok") return "";
+  const seen = LastContact ? `It was last seen ${relative(LastContact)}. ` : "";
+  const shown = all.some(({ Unknown }) => Unknown.includes(Name))
+    ? "The services that it had are listed as unknown."
+    : "Its services are not known here, and are missing from the list.";
+  const test = anchor(link("path-test", { from: agentFeed().value?.Datacenter ?? "", to: Name }), "Test the path");
+  return notice(
+    "bad",
+    `Datacenter ${Name} does not answer`,
+    html`<p title=${Error}>${seen}${shown} ${anchor(link("federation"), "See the cause")} · ${test}</p>`,
   );
 }
 
@@ -45,9 +53,13 @@ function datacenterNotice({ Name, Status, Error, LastContact }) {
 function select(all) {
   const [place, kind] = [parameter("in"), parameter("kind")];
   const matching = searched(all, (row) => `${row.Name} ${row.Tags.join(" ")}`).filter(
-    (row) => (!place || Object.hasOwn(row.Instances, place)) && (!kind || kindOf(row) === kind),
+    (row) =>
+      (!place || Object.hasOwn(row.Instances, place) || row.Unknown.includes(place)) && (!kind || kindOf(row) === kind),
   );
-  const byHealth = Map.groupBy(matching, (row) => healthOf(totals(row, place)));
+  const byHealth = Map.groupBy(matching, (row) => stateOf(row, place));
+  // A service can be critical in one datacenter and unknown in another.
+  const unknown = matching.filter((row) => isUnknown(row, place));
+  byHealth.set("unknown", unknown);
   return { all, address: location.hash, matching, byHealth };
 }
 
@@ -57,12 +69,14 @@ function serviceList({ Datacenters, Services }) {
   const { matching, byHealth } = selection;
   const [place, health] = [parameter("in"), parameter("health")];
   const rows = health ? (byHealth.get(health) ?? []) : matching;
+  const isPartial = Datacenters.some(({ Name, Status }) => Status !== "ok" && (!place || place === Name));
+  const offered = STATES.filter((state) => state !== "unknown" || isPartial || health === state);
   /** @type {[string, string][]} */
-  const states = ["critical", "warning", "passing"].map((state) => [
-    state,
-    `${title(state)} ${number(byHealth.get(state)?.length ?? 0)}`,
-  ]);
-  const silent = Datacenters.filter(({ Status }) => Status !== "ok").map(({ Name }) => Name);
+  const states = offered.map((state) => {
+    const amount = byHealth.get(state)?.length ?? 0;
+    const atLeast = amount ? `${number(amount)}+` : "?";
+    return [state, `${title(state)} ${isPartial ? atLeast : number(amount)}`];
+  });
   return html`
     <section class="card">
       <header class="filters">
@@ -70,12 +84,12 @@ function serviceList({ Datacenters, Services }) {
         ${switcher("Health", "health", [["", "All"], ...states])}
         ${picker("Datacenter", "in", [["", "All datacenters"], ...Datacenters.map(({ Name }) => Name)])}
         ${picker("Kind", "kind", [["", "All kinds"], "In the mesh", "Plain", "Gateway", "Proxy"])}
-        <span class="muted" role="status">${count(rows.length, "service")}</span>
+        <span class="muted" role="status">${count(rows.length, isPartial ? "known service" : "service")}</span>
       </header>
       ${table("Services", rows, [
         { name: "Service", cell: ({ Name }) => anchor(link("services", { service: Name }), Name) },
-        { name: "Instances", width: "170px", cell: (row) => instances(totals(row, place)) },
-        { name: "Datacenters", kind: "wide", width: "33%", cell: (row) => places(row, silent) },
+        { name: "Instances", width: "215px", cell: (row) => instances(row, place) },
+        { name: "Datacenters", kind: "wide", width: "33%", cell: places },
         { name: "Kind", kind: "wide", width: "110px", cell: (row) => html`<span class="muted">${kindOf(row)}</span>` },
         { name: "Tags", kind: "wide", cell: (row) => chips(row.Tags, 3) },
       ])}
@@ -83,9 +97,10 @@ function serviceList({ Datacenters, Services }) {
 }
 
 /** @param {ServiceRow} row */
-function kindOf({ Kind, InMesh }) {
+function kindOf({ Kind, InMesh, Instances }) {
   if (Kind) return Kind.endsWith("gateway") ? "Gateway" : "Proxy";
-  return InMesh ? "In the mesh" : "Plain";
+  if (InMesh) return "In the mesh";
+  return Object.keys(Instances).length ? "Plain" : "Unknown";
 }
 
 /**
@@ -94,7 +109,7 @@ function kindOf({ Kind, InMesh }) {
  * @param {string} place "" for all.
  */
 function totals({ Instances }, place) {
-  if (place) return Instances[place];
+  if (place) return Object.hasOwn(Instances, place) ? Instances[place] : [0, 0, 0];
   return Object.values(Instances).reduce((a, b) => [a[0] + b[0], a[1] + b[1], a[2] + b[2]], [0, 0, 0]);
 }
 
@@ -108,25 +123,41 @@ function healthOf(counts) {
   return counts[1] ? "warning" : "passing";
 }
 
-/** @param {number[]} counts */
-function instances(counts) {
-  const [passing, warning, critical] = counts;
-  const state = healthOf(counts);
-  const amount = state === "passing" ? passing : `${critical || warning} of ${passing + warning + critical}`;
-  return status(toneOf(state), `${amount} ${state}`);
+/** @param {ServiceRow} row @param {string} place */
+function isUnknown({ Unknown }, place) {
+  return place ? Unknown.includes(place) : Unknown.length > 0;
 }
 
 /**
+ * A service passes only if all its datacenters say so.
  * @param {ServiceRow} row
- * @param {string[]} silent The datacenters whose present state is unknown.
+ * @param {string} place
  */
-function places({ Instances }, silent) {
-  const all = Object.entries(Instances);
-  if (all.length > PLACES_MAX) all.sort(([, a], [, b]) => b[2] - a[2] || b[1] - a[1]); // The worst stay in sight.
-  const shown = all.slice(0, PLACES_MAX);
+function stateOf(row, place) {
+  const known = healthOf(totals(row, place));
+  return known === "passing" && isUnknown(row, place) ? "unknown" : known;
+}
+
+/** @param {ServiceRow} row @param {string} place */
+function instances(row, place) {
+  const counts = totals(row, place);
+  const [passing, warning, critical] = counts;
+  if (!counts.some(Boolean)) return status("unknown", "Unknown");
+  const state = healthOf(counts);
+  const amount = state === "passing" ? passing : `${critical || warning} of ${passing + warning + critical}`;
+  const rest = isUnknown(row, place) && html`<span class="muted"> + unknown</span>`;
+  return status(toneOf(stateOf(row, place)), [`${amount} ${state}`, rest]);
+}
+
+/** @param {ServiceRow} row */
+function places({ Instances, Unknown }) {
+  const all = Object.entries(Instances).map(([name, counts]) => [name, healthOf(counts)]);
+  all.push(...Unknown.map((name) => [name, "unknown"]));
+  // The worst stay in sight.
+  if (all.length > PLACES_MAX) all.sort(([, a], [, b]) => STATES.indexOf(a) - STATES.indexOf(b));
   return html`
     <span class="places">
-      ${shown.map(([name, counts]) => marked(silent.includes(name) ? "unknown" : healthOf(counts), name))}
+      ${all.slice(0, PLACES_MAX).map(([name, state]) => marked(state, name))}
       ${all.length > PLACES_MAX && `+${all.length - PLACES_MAX}`}
     </span>`;
 }

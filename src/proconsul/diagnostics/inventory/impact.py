@@ -1,0 +1,92 @@
+"""Finds the services and calls that depend on links between datacenters. There is no I/O here.
+
+Unlike `what_if`, it describes a failure that has happened, so some datacenters may not have answered.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+
+from proconsul.diagnostics.inventory.client import Gap
+from proconsul.diagnostics.inventory.facts import DatacenterFacts, Inventory
+from proconsul.diagnostics.inventory.routes import CallRoute, Routes, source_of
+from proconsul.diagnostics.inventory.situation import Loss, Situation
+from proconsul.domain.base import GoStruct
+from proconsul.domain.catalog import CONSUL_SERVICE
+from proconsul.util.gocase import go_lower
+
+Links = Collection[tuple[str, str]]
+
+
+class CutService(GoStruct, frozen=True):
+    """A service at the far end of a link. `remains_in` has healthy instances that the near end reaches."""
+
+    name: str
+    datacenter: str
+    remains_in: list[str]
+
+
+class CutCall(GoStruct, frozen=True, order=True):
+    """An upstream that would use a link. `fails_over_to` is the datacenter that it has instead, or ""."""
+
+    fails_over_to: str
+    source: str
+    datacenter: str
+    destination: str
+    destination_datacenter: str
+
+
+class Impact(GoStruct, frozen=True):
+    services: list[CutService]
+    calls: list[CutCall]
+    gaps: list[Gap]
+
+
+def impact(inventory: Inventory, links: Links, last_known: Mapping[str, Sequence[str]]) -> Impact:
+    """Returns what depends on the links (from, to). `last_known` has the services of silent datacenters."""
+    routes, now = Routes(inventory), Situation(inventory, Loss())
+    calls = {
+        call
+        for origin in inventory.reachable
+        for route in routes.of_proxies(origin)
+        for call in _cut_calls(now, route, links)
+    }
+    infrastructure = {CONSUL_SERVICE}.union(
+        name
+        for dc in inventory.reachable
+        for name, rows in dc.services.items()
+        if rows[0].service.kind
+    )
+    services = []
+    for far in sorted({to for _, to in links}):
+        facts, sources = inventory.datacenters.get(far), {near for near, to in links if to == far}
+        names = [rows[0].service.service for rows in facts.services.values()] if facts else None
+        others = [
+            dc for dc in inventory.reachable if any((s, dc.name) not in links for s in sources)
+        ]
+        for name in names or last_known.get(far, ()):
+            inventory.check_budget()
+            if go_lower(name) not in infrastructure:
+                remaining = [dc.name for dc in others if _has_healthy(now, dc, name)]
+                services.append(CutService(name, far, remaining))
+    services.sort(key=lambda row: (bool(row.remains_in), row.name, row.datacenter))
+    return Impact(services, sorted(calls), inventory.gaps + routes.gaps)
+
+
+def _has_healthy(now: Situation, datacenter: DatacenterFacts, service: str) -> bool:
+    rows = datacenter.instances(service, connect=False)
+    return any(now.is_healthy(datacenter.name, row) for row in rows)
+
+
+def _cut_calls(now: Situation, route: CallRoute, links: Links) -> Iterator[CutCall]:
+    """A branch is affected if a target behind a link comes before its first usable one."""
+    for branch in route.branches:
+        cut, instead = "", ""
+        for target in branch:
+            if target.datacenter != route.origin and (route.origin, target.datacenter) in links:
+                cut = cut or target.datacenter
+            elif now.place(route, target).healthy != 0:
+                instead = target.datacenter
+                break
+        for source in set(map(source_of, route.callers)) if cut else ():
+            yield CutCall(instead, source, route.origin, route.wanted.name, cut)

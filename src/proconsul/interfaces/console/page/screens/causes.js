@@ -1,0 +1,87 @@
+/** What is wrong in the federation: each cause once, with its symptoms and the services that it affects. */
+
+import { count } from "../lib/format.js";
+import { html } from "../lib/html.js";
+import { poll } from "../lib/live.js";
+import { link } from "../lib/route.js";
+import { marked, status } from "../parts/icons.js";
+import { anchor, card, chips, notice, prose, remedy } from "../parts/layout.js";
+
+/** @import {Cause, Matrix} from "../../types/federation.js" */
+/** @import {Impact} from "../../types/inventory.js" */
+/** @import {Feed} from "../lib/live.js" */
+
+const CAUSES_MAX = 30;
+/** Finding the affected services reads all catalogs, so it is done only for the most urgent causes. */
+const DETAILED_MAX = 3;
+const SERVICES_MAX = 10;
+const CALLS_MAX = 4;
+
+/** @param {Matrix} matrix */
+export function causes({ Causes, Datacenters, State }) {
+  if (Causes.length) {
+    const total = html`<span class="muted" role="status">${count(Causes.length, "cause")}</span>`;
+    return card("Needs attention", Causes.slice(0, CAUSES_MAX).map(cause), total);
+  }
+  const silent = Datacenters.filter(({ View }) => View === "pending").map(({ Name }) => Name);
+  if (silent.length) return notice("unknown", "Measuring…", `Waiting for ${silent.join(", ")}.`);
+  if (State !== "works") return notice("unknown", "No problem is known", "Some links cannot be measured.");
+  return notice("good", "Everything works", "No server, gateway or link reports a problem.");
+}
+
+/** @param {Cause} cause @param {number} at */
+function cause({ ID, Title, State, Problem, Symptoms, Links }, at) {
+  const [from, to] = Links[0]?.split("/") ?? [];
+  return html`
+    <details key=${ID} class="cause" open=${at < DETAILED_MAX}>
+      <summary>${marked(State, Title)}</summary>
+      <p>${prose(Problem.Reason)}</p>
+      ${Symptoms.length > 0 && html`<p>${chips(Symptoms, 6)}</p>`}
+      ${Links.length > 0 && at < DETAILED_MAX && html`<div class="impact">${impact(Links)}</div>`}
+      ${!Links.length && State === "degraded" && html`<p class="muted">No service is cut off.</p>`}
+      ${remedy(Problem.Remedy)}
+      <p>
+        ${from && [anchor(link("path-test", { from, to }), "Test the path"), " · "]}
+        ${anchor(link("timeline"), "When did it begin?")}
+      </p>
+    </details>`;
+}
+
+/** @param {string[]} links */
+function impact(links) {
+  /** @type {Feed<Impact>} */
+  const { value, error } = poll("internal/federation/impact", { links: links.join(",") }, { everyMs: 15_000 });
+  if (!value) return error ? `The affected services are not known: ${error.message}` : "Finding affected services…";
+  const { Services, Calls, Gaps } = value;
+  const groups = Map.groupBy(Services, (row) => `${row.RemainsIn.length ? "Also" : "Not"} available elsewhere`);
+  const places = [...new Set(Services.map(({ Datacenter }) => Datacenter))].sort();
+  const amount = count(new Set(Services.map(({ Name }) => Name)).size, "service");
+  const silent = new Set(Gaps.filter((gap) => gap.Cause !== "denied").map(({ Datacenter }) => Datacenter));
+  return html`
+    <b>${Services.length ? `Affects ${amount} in ${places.join(", ")}` : "No affected service is known"}</b>
+    ${[...groups].map(([label, rows]) => html`<div><p class="muted">${label}</p>${serviceLinks(rows)}</div>`)}
+    ${Calls.length > 0 && html`<div><p class="muted">Calls on this route</p>${Calls.slice(0, CALLS_MAX).map(call)}</div>`}
+    ${Calls.length > CALLS_MAX && html`<p class="muted">and ${Calls.length - CALLS_MAX} more</p>`}
+    ${silent.size > 0 && html`<p class="muted">Calls from ${[...silent].join(", ")} are not known.</p>`}
+    ${Gaps.some((gap) => gap.Cause === "denied") && html`<p class="muted">Your token may not see all of them.</p>`}`;
+}
+
+/** @param {Impact["Services"]} rows */
+function serviceLinks(rows) {
+  const names = [...new Set(rows.map(({ Name }) => Name))];
+  const tone = rows[0].RemainsIn.length ? "unknown" : "bad";
+  const chip = (/** @type {string} */ service) =>
+    html`<a class="chip ${tone}" href=${link("services", { service })}>${service}</a>`;
+  return html`
+    <span class="chips">
+      ${names.slice(0, SERVICES_MAX).map(chip)}
+      ${names.length > SERVICES_MAX && anchor(link("services", { in: rows[0].Datacenter }), `+${names.length - SERVICES_MAX}`)}
+    </span>`;
+}
+
+/** @param {Impact["Calls"][number]} call */
+function call({ Source, Datacenter, Destination, FailsOverTo }) {
+  const outcome = FailsOverTo ? `fails over to ${FailsOverTo}` : "no failover";
+  const text = html`${Source} → ${Destination}<span class="muted"> from ${Datacenter}, ${outcome}</span>`;
+  return html`<div>${status(FailsOverTo ? "warn" : "bad", text)}</div>`;
+}

@@ -1,0 +1,1 @@
+"""What each server remembers for an outage: the federation's changes, and the services of others."""

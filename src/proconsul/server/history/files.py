@@ -1,0 +1,55 @@
+"""The files of the history. They only serve diagnoses, so no problem with them stops a server."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from pathlib import Path
+from typing import Generic, TypeVar
+
+import msgspec
+
+from proconsul.cluster import tls_files
+from proconsul.domain.base import prepared
+
+log = logging.getLogger("proconsul.federation")
+
+T = TypeVar("T")
+
+RETRY_S = 60.0
+
+
+class HistoryFile(Generic[T]):
+    """A value in JSON, below `history/` in the data directory. Without a directory, nothing is stored."""
+
+    def __init__(self, data_dir: Path | None, name: str, type_: type[T]) -> None:
+        self._path, self._type = data_dir / "history" / name if data_dir else None, type_
+        self._failed_at = -math.inf
+        self.is_outdated = False
+        """Set it when the value changes."""
+
+    async def load(self) -> T | None:
+        """Returns the value, or None if the file is missing or damaged."""
+        if self._path is None:
+            return None
+        try:
+            data = await asyncio.to_thread(self._path.read_bytes)
+            return msgspec.json.decode(data, type=prepared(self._type))
+        except FileNotFoundError:
+            return None
+        except (OSError, ValueError, msgspec.DecodeError) as error:
+            log.warning("ignoring an unreadable history: file=%s error=%s", self._path, error)
+            return None
+
+    async def save(self, value: T) -> None:
+        """Replaces the file atomically if it is outdated. After an error, it pauses for `RETRY_S`."""
+        now = asyncio.get_running_loop().time()
+        if self._path is None or not self.is_outdated or now - self._failed_at < RETRY_S:
+            return
+        self.is_outdated, content = False, msgspec.json.encode(value).decode()
+        try:
+            await asyncio.to_thread(tls_files.write, self._path, content)
+        except OSError as error:
+            self.is_outdated, self._failed_at = True, now
+            log.warning("the history is only in memory: file=%s error=%s", self._path, error)
