@@ -81,7 +81,7 @@ def root_causes(
 
 
 def _of_members(datacenter: rows.Datacenter) -> Iterator[_Symptom]:
-    members = [
+    members: list[tuple[str, str, Sequence[rows.MatrixServer | rows.MatrixGateway]]] = [
         (blame.SERVERS, "Server", datacenter.servers),
         (blame.GATEWAY, "Gateway", datacenter.gateways),
     ]

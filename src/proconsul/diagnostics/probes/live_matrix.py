@@ -23,6 +23,8 @@ REFRESH_S = 2.0
 """The pause between the response of a datacenter and the next request."""
 TICK_S = 0.25
 """How long a new matrix waits for responses, and how long it is reused."""
+FOLLOWING_S = 10.0
+"""A client that returns within this time with the current index keeps its picture while it is refreshed."""
 COMPLETE_S = 20.0
 WAIT_S_MAX = 60.0
 
@@ -54,6 +56,8 @@ class LiveMatrix:
         """
         clock = asyncio.get_running_loop().time
         deadline = clock() + (min(wait_s or WAIT_S_MAX, WAIT_S_MAX) if seen_index else COMPLETE_S)
+        if seen_index and seen_index == self._index and clock() - self._composed_at < FOLLOWING_S:
+            self._composed_at = clock()
         while True:
             index, matrix = await self._matrix
             is_complete = all(row.view is not Freshness.PENDING for row in matrix.datacenters)

@@ -68,7 +68,7 @@ function callList(label, all, side) {
     <ul class="card rows" aria-label=${label}>
       ${all.slice(0, CALLS_MAX).map((call) => callItem(call, call[side]))}
       ${all.length > CALLS_MAX && html`<li class="muted">and ${all.length - CALLS_MAX} more</li>`}
-      ${!all.length && html`<li class="muted">No ${label.toLowerCase()}</li>`}
+      ${!all.length && html`<li class="muted">No known ${label.toLowerCase()}</li>`}
     </ul>`;
 }
 

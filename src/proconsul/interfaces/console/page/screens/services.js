@@ -88,7 +88,7 @@ function serviceList({ Datacenters, Services }) {
       </header>
       ${table("Services", rows, [
         { name: "Service", cell: ({ Name }) => anchor(link("services", { service: Name }), Name) },
-        { name: "Instances", width: "215px", cell: (row) => instances(row, place) },
+        { name: "Instances", width: "min(232px, 55vw)", cell: (row) => instances(row, place) },
         { name: "Datacenters", kind: "wide", width: "33%", cell: places },
         { name: "Kind", kind: "wide", width: "110px", cell: (row) => html`<span class="muted">${kindOf(row)}</span>` },
         { name: "Tags", kind: "wide", cell: (row) => chips(row.Tags, 3) },

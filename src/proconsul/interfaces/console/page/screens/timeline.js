@@ -34,9 +34,9 @@ export function timeline() {
   const ranges = Object.keys(RANGES_S).map((name) => [name, name]);
   const names = feed.value?.Datacenters.map((/** @type {{Name: string}} */ row) => row.Name) ?? [];
   return [
-    heading("Timeline", "What the servers have recorded, whether or not anybody was looking.", [
+    heading("Timeline", "Leaders, links, gateways and servers, as the servers recorded them.", [
       picker("Datacenter", "in", [["", "All datacenters"], ...names]),
-      switcher("Period", "last", [...ranges, ["", "All"]]),
+      switcher("Period", "last", [["", "Recent"], ...ranges, ["all", "All"]]),
     ]),
     answered(feed, OPERATOR_READ, overview),
   ];
@@ -44,9 +44,7 @@ export function timeline() {
 
 /** @param {History} history */
 function overview(history) {
-  const toMs = Date.parse(history.Now);
-  const recordedMs = toMs - Date.parse(history.Events[0]?.Time ?? history.Now);
-  const period = { fromMs: toMs - (RANGES_S[parameter("last")] * 1000 || Math.max(recordedMs, 60_000)), toMs };
+  const period = periodOf(history);
   const place = parameter("in");
   const spans = spansOf(history).filter(
     (span) => span.toMs >= period.fromMs && (!place || [span.Datacenter, span.Subject].includes(place)),
@@ -67,6 +65,17 @@ function overview(history) {
     "Nothing has changed in this period.",
   );
   return [drawn.view, card("Changes", list, html`<span class="muted">${count(changes.length, "change")}</span>`)];
+}
+
+/**
+ * "Recent" is the last hour, or more if the latest change is older.
+ * @param {History} history
+ */
+function periodOf({ Events, Now }) {
+  const [toMs, chosen] = [Date.parse(Now), parameter("last")];
+  const [firstAgeMs, lastAgeMs] = [0, -1].map((at) => toMs - Date.parse(Events.at(at)?.Time ?? Now));
+  const fittedMs = chosen === "all" ? firstAgeMs : Math.min(firstAgeMs, Math.max(3_600_000, 2 * lastAgeMs));
+  return { fromMs: toMs - (RANGES_S[chosen] * 1000 || Math.max(fittedMs, 60_000)), toMs };
 }
 
 /** @param {History} history */
