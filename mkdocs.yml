@@ -62,6 +62,7 @@ nav:
   - How-to guides:
       - Operate:
           - Everyday operation: operating.md
+          - Schedule and restore snapshots: snapshots.md
           - Use the console: console.md
           - Migrate from Consul: migrating.md
       - Runbooks:

@@ -78,6 +78,27 @@ groups:
           summary: "{{ $labels.instance }} refuses connections at its RPC port"
           action: "The log says whose, and whether for their certificate or for their number."
 
+      - alert: ConsulSnapshotTooOld
+        # If none has ever succeeded, the age counts from 1970. Followers report it too, so no leader is needed.
+        expr: >-
+          {__name__=~"consul_(.+_)?snapshot_scheduled_age"}
+          > 2 * ({__name__=~"consul_(.+_)?snapshot_scheduled_interval"} > 0) + 60
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The datacenter of {{ $labels.instance }} has no good snapshot from the last two intervals"
+          action: "Run `proconsul snapshot status` on that server. It names the cause and the remedy."
+
+      - alert: ConsulSnapshotsFail
+        expr: >-
+          {__name__=~"consul_(.+_)?snapshot_scheduled_failures"} > 0
+          and on (instance) {__name__=~"consul_(.+_)?server_isLeader"} == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot save snapshots, or cannot delete old ones"
+          action: "Run `proconsul snapshot status` on that server. It names the cause and the remedy."
+
       - alert: ConsulCertificateEndsSoon
         # Of servers only: clients with `auto_encrypt` have certificates for three days, and renew them by themselves.
         expr: >-

@@ -39,6 +39,7 @@ Series = dict[str, list[str]]
 def world(worlds: Worlds) -> Iterator[World]:
     config = {
         "telemetry": {"prometheus_retention_time": "10m"},
+        "snapshot_agent": {"snapshot": {"interval": "1h"}},
         "performance": {"raft_multiplier": 5},  # the default, which worlds do not have
     }
     with worlds(world_spec(2, servers=3, agent_config=config)) as world:
@@ -127,6 +128,7 @@ def test_nothing_fires_in_a_healthy_idle_federation_and_all_metrics_exist(
         return _without_host(series)
 
     series = settles(nothing_fires)
+    assert sum("snapshot_scheduled_age" in name for name in series) == len(world.servers())
 
     # Some are there only once something happened: those stand in the code
     known = {_OF_SAMPLES.sub("", name.partition("{")[0]) for name in series}
@@ -158,6 +160,28 @@ def test_a_certificate_that_ends_within_two_weeks_is_told(
     assert re.findall(r'alertname="(\w+)", instance="(\w+)"', told) == [
         ("ConsulCertificateEndsSoon", "s1")
     ]
+
+
+@pytest.mark.parametrize("host", ["", "host_"])
+def test_old_missing_and_failing_snapshots_are_reported(host: str, tmp_path: Path) -> None:
+    gauges = {
+        "fresh": (7000, 3600, 0),
+        "old": (7500, 3600, 0),
+        "never": (int(time.time()), 3600, 0),
+        "failing": (3700, 3600, 1),
+        "disabled": (0, 0, 0),
+    }
+    names = [f"snapshot_scheduled_{name}" for name in ("age", "interval", "failures")]
+    series = {
+        f'consul_{host}{name}{{instance="{instance}"}}': [str(value)] * SCRAPES
+        for instance, values in gauges.items()
+        for name, value in (*zip(names, values, strict=True), ("server_isLeader", 1))
+    }
+    assert set(re.findall(r'alertname="(\w+)", instance="(\w+)"', _alerts(series, tmp_path))) == {
+        ("ConsulSnapshotTooOld", "old"),
+        ("ConsulSnapshotTooOld", "never"),
+        ("ConsulSnapshotsFail", "failing"),
+    }
 
 
 def test_a_lost_primary_is_told(world: World, tmp_path: Path) -> None:

@@ -32,6 +32,7 @@ from proconsul.domain.definitions import DefinitionError
 from proconsul.domain.operator import SnapshotRequest, SnapshotResponse
 from proconsul.domain.promotion import RolesRequest
 from proconsul.domain.roles import Promotion
+from proconsul.domain.scheduled_snapshots import SnapshotSchedule
 from proconsul.gossip.core.serf import MemberEvent, MemberEventKind
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.transport import SocketTransport
@@ -281,6 +282,9 @@ class ClientCore:
                 failure = error
                 self.router.failed(server)
         raise failure
+
+    def schedule_snapshots(self, schedule: SnapshotSchedule) -> None:
+        """Nothing to do: only servers take snapshots."""
 
     def limit_others(self, connections: int, requests: Rates) -> None:
         """Nothing to do: other agents ask nothing of a client."""

@@ -16,6 +16,7 @@ from proconsul.agent.certificates import Use
 from proconsul.agent.views.health import HealthViews
 from proconsul.cluster.router import Router
 from proconsul.domain.operator import SnapshotRequest, SnapshotResponse
+from proconsul.domain.scheduled_snapshots import SnapshotSchedule
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc.dependencies import Dependencies
@@ -103,6 +104,10 @@ class AgentCore(Protocol):
 
         The caller must read the returned bytes to the end, or close them.
         """
+        ...
+
+    def schedule_snapshots(self, schedule: SnapshotSchedule) -> None:
+        """Changes the settings of scheduled snapshots."""
         ...
 
     def limit_others(self, connections: int, requests: Rates) -> None:

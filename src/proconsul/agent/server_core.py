@@ -12,6 +12,7 @@ from proconsul.agent.call_limit import CallLimit
 from proconsul.agent.certificates import Use, agent_certificate, mesh_certificates
 from proconsul.agent.views.health import HealthViews
 from proconsul.domain.catalog import SERF_CHECK_ID
+from proconsul.domain.scheduled_snapshots import SnapshotSchedule
 from proconsul.gossip.pool import PoolEvent
 from proconsul.rpc.dependencies import Dependencies
 from proconsul.rpc.etag import ConditionalReader
@@ -82,6 +83,10 @@ class ServerCore:
     def state_version(self) -> int | None:
         """The version of our tables."""
         return self.server.store.version
+
+    def schedule_snapshots(self, schedule: SnapshotSchedule) -> None:
+        """A snapshot in flight keeps the old settings."""
+        self.server.scheduled_snapshots.reconfigure(schedule)
 
     def limit_others(self, connections: int, requests: Rates) -> None:
         """Connections that exist already stay open."""

@@ -349,5 +349,6 @@ class _Process:
             self._http.limit(new)
         core.limit.change(new.limits.rpc_rate, new.limits.rpc_max_burst)
         core.limit_others(new.limits.rpc_max_conns_per_client, build.request_limits(new))
+        core.schedule_snapshots(new.snapshot_agent)
         if core.federation is not None and core.federation.refresher:
             core.federation.refresher.reload(new.primary_gateways)

@@ -154,6 +154,7 @@ def server_config(config: AgentConfig, replication_token: Callable[[], str]) -> 
         auto_config=config.auto_config.rules,
         agent_ca=config.agent_ca.enabled,
         agent_cert_ttl_s=config.agent_ca.cert_ttl_s,
+        snapshot_schedule=config.snapshot_agent,
         mesh_gateway_federation=config.federates_through_gateways,
         federation_prune_s=config.federation_state_prune_interval_s,
         config_entries=config.config_entries,

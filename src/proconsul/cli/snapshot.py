@@ -8,19 +8,11 @@ from pathlib import Path
 
 from proconsul.cli.client import Client
 from proconsul.cli.command import API_FLAGS, Command, connect, out
-from proconsul.cli.errors import CommandError, error_prefix, file_errors, os_reason
+from proconsul.cli.errors import CommandError, error_prefix, os_reason
+from proconsul.cli.snapshot_sources import STORE_FLAGS, file_argument, open_snapshot
 from proconsul.config.goflags import Parsed, bool_flag, string_flag
 
 _PATH = "/v1/snapshot"
-
-
-def file_argument(parsed: Parsed) -> Path:
-    """Returns the only argument. Raises `CommandError`."""
-    if not parsed.args:
-        raise CommandError("Missing FILE argument")
-    if len(parsed.args) > 1:
-        raise CommandError(f"Too many arguments (expected 1, got {len(parsed.args)})")
-    return Path(parsed.args[0])
 
 
 def _with_details(path: Path, wanted: set[str], client: Client) -> Path:
@@ -77,11 +69,8 @@ def _save(parsed: Parsed) -> int:
 
 
 def _restore(parsed: Parsed) -> int:
-    path = file_argument(parsed)
     client = connect(parsed)
-    with file_errors("Error opening snapshot file", path):
-        file = path.open("rb")
-    with file, error_prefix("Error restoring snapshot"):
+    with open_snapshot(parsed) as file, error_prefix("Error restoring snapshot"):
         client.upload(_PATH, file, {"force": "true"} if parsed["force"] else None)
     out("Restored snapshot")
     return 0
@@ -117,10 +106,13 @@ Usage: proconsul snapshot restore [options] FILE
   the recovery from a disaster, best into a fresh cluster. All servers should be up
   while it runs. With ACLs it needs a token that may do everything.
 
-      $ proconsul snapshot restore backup.snap""",
+      $ proconsul snapshot restore backup.snap
+
+  FILE may also be s3://BUCKET/KEY, as `proconsul snapshot list` prints it.""",
     run=_restore,
     flags=(
         bool_flag("force", "Restore it even if it uses features that proconsul lacks."),
+        *STORE_FLAGS,
         *API_FLAGS,
     ),
 )

@@ -13,7 +13,7 @@ from typing import Any
 
 from proconsul.cli.command import FORMAT_FLAG, Command, columnize, out, wants_json
 from proconsul.cli.errors import error_prefix, file_errors
-from proconsul.cli.snapshot import file_argument
+from proconsul.cli.snapshot_sources import STORE_FLAGS, file_argument, open_snapshot
 from proconsul.config.goflags import Parsed, bool_flag, string_flag, uint_flag
 from proconsul.domain.base import decode
 from proconsul.domain.config_entries.messages import open_request
@@ -48,7 +48,7 @@ def _open(parsed: Parsed) -> Iterator[tuple[ArchiveMeta, Iterator[bytes]]]:
         with (
             file_errors("Error opening snapshot file", path),
             error_prefix("Error verifying snapshot", ArchiveError),
-            path.open("rb") as file,
+            open_snapshot(parsed) as file,
         ):
             meta = read_archive(file, state)
         state.seek(0)
@@ -142,7 +142,7 @@ INSPECT = Command(
 Usage: proconsul snapshot inspect [options] FILE
 
   Checks a snapshot file, and shows how old its state is and what takes up its
-  space. No agent is needed.
+  space. No agent is needed. FILE may also be s3://BUCKET/KEY.
 
       $ proconsul snapshot inspect backup.snap
       $ proconsul snapshot inspect -kvdetails -kvfilter=vault/ backup.snap""",
@@ -152,16 +152,18 @@ Usage: proconsul snapshot inspect [options] FILE
         bool_flag("kvdetails", "Show the size of the keys, by their prefixes."),
         uint_flag("kvdepth", "How many parts of a key make a prefix. Default: 2.", 2),
         string_flag("kvfilter", "Count only the keys that begin with this."),
+        *STORE_FLAGS,
     ),
 )
 
 DECODE = Command(
     usage="""
-Usage: proconsul snapshot decode FILE
+Usage: proconsul snapshot decode [options] FILE
 
   Prints each record of a snapshot file as a line of JSON, including all tokens and
   private keys. No agent is needed.
 
       $ proconsul snapshot decode backup.snap""",
     run=_decode,
+    flags=STORE_FLAGS,
 )

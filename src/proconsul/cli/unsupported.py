@@ -16,7 +16,11 @@ _REASONS = {
     "license": enterprise("Licenses"),
     "operator area": enterprise("Network areas"),
     "operator utilization": enterprise("Utilization reports"),
-    "snapshot agent": enterprise("Snapshot agents"),
+    "snapshot agent": (
+        "No snapshot agent is needed, because the servers take scheduled snapshots themselves. Add "
+        '`snapshot_agent { snapshot { interval = "1h" } }` to the configuration of every server, then '
+        "run `proconsul reload` and `proconsul snapshot status`. docs/snapshots.md has the settings for S3."
+    ),
 }
 _LISTS = (
     "peering list ", "services exported-services ", "services imported-services ", "namespace list ",

@@ -33,15 +33,20 @@ FIRST_CA_FILE = "tls/first-ca.json"
 TRUST_FILE = "tls/trust.json"
 
 
-def create_first(data_dir: Path, name: AgentName, domain: str = defaults.DOMAIN) -> Signer:
-    """Creates the CA and the certificate of a federation's first server. Replaces earlier files."""
+def create_first(
+    data_dir: Path, name: AgentName, domain: str = defaults.DOMAIN, signer: Signer | None = None
+) -> Signer:
+    """Creates the CA and the certificate of a federation's first server. Replaces earlier files.
+
+    With `signer`, that CA is continued.
+    """
     now, key = datetime.now(UTC), agent_ca.new_key()
-    root = agent_ca.create_root(1, now)
+    root = signer or agent_ca.create_root(1, now)
     request = agent_ca.signing_request(key)
     chain = agent_ca.sign_agent(root, name, domain, request, now, defaults.AGENT_CERT_TTL_S)
     write(data_dir / FIRST_CA_FILE, msgspec.json.encode(root).decode())
     (data_dir / TRUST_FILE).unlink(missing_ok=True)
-    install(data_dir, key, Issued(chain, root.certificate))
+    install(data_dir, key, Issued(chain, root.root.certificate))
     return root
 
 

@@ -10,7 +10,15 @@ from typing import Any, TypeVar
 from msgspec import NODEFAULT
 from msgspec.structs import replace
 
-from proconsul.config import agent_ca, auto_config, auto_encrypt, model, sockaddr, tls
+from proconsul.config import (
+    agent_ca,
+    auto_config,
+    auto_encrypt,
+    model,
+    snapshot_agent,
+    sockaddr,
+    tls,
+)
 from proconsul.config.addresses import AddressBuilder
 from proconsul.config.decode import Tree
 from proconsul.config.defaults import (
@@ -145,6 +153,7 @@ class Builder:
             auto_config=auto_config.build(self._m),
             auto_encrypt=automatic,
             agent_ca=section(model.AgentCaSection, get("agent_ca", {}).get),
+            snapshot_agent=snapshot_agent.build(self._m, self._warnings),
             limits=self._limits(),
             acl=self._acl(),
             autopilot=section(

@@ -12,6 +12,7 @@ from ipaddress import IPv4Address, IPv6Address
 from typing import Any, ClassVar
 
 from proconsul.domain.auto_config import IntroRules
+from proconsul.domain.scheduled_snapshots import SnapshotSchedule
 from proconsul.util import defaults
 from proconsul.util.address import Address
 from proconsul.util.section import Section
@@ -415,6 +416,7 @@ class AgentConfig(Section, frozen=True, kw_only=True):
     auto_config: AutoConfigSection
     auto_encrypt: AutoEncryptSection
     agent_ca: AgentCaSection
+    snapshot_agent: SnapshotSchedule
     limits: Limits
     acl: Acl
     autopilot: AutopilotSection

@@ -21,6 +21,7 @@ _RELOADABLE = frozenset(
         "node_meta",
         "primary_gateways",
         "service_definitions",
+        "snapshot_agent",
         "tls",
         "tls_https",
         "watches",

@@ -327,6 +327,26 @@ ROOT: dict[str, Spec] = {
             },
         },
     },
-    "snapshot_agent": ValueKind.MAP,
+    "snapshot_agent": {
+        "snapshot": {
+            **_keys(_D, "interval timeout"),
+            "retain": _I,
+            "local_scratch_path": _S,
+            **_keys(ValueKind.ANY, "stale service deregister_after lock_key max_failures"),
+        },
+        "local_storage": {"path": _S},
+        "aws_storage": {
+            **_keys(_S, "access_key_id secret_access_key session_token"),
+            **_keys(_S, "s3_bucket s3_key_prefix s3_region s3_endpoint s3_ca_file s3_kms_key"),
+            **_keys(_B, "s3_force_path_style s3_server_side_encryption s3_enable_kms"),
+            **_keys(_S, "s3_static_snapshot_name iam_endpoint sts_endpoint"),
+            **_keys(_S, "role_arn role_session_name web_identity_token_file"),
+        },
+        **_keys(
+            ValueKind.ANY,
+            "http_addr token datacenter ca_file ca_path cert_file key_file license_path"
+            " tls_server_name login log azure_blob_storage google_storage",
+        ),
+    },
     "config_entries": {"bootstrap": ValueKind.MAPS},
 }

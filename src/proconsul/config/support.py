@@ -21,6 +21,18 @@ UNSUPPORTED: dict[str, str] = {
     "partition": "Admin partitions are a feature of Consul Enterprise; remove it",
     "telemetry.circonus_api_token": _SCRAPE,
     "telemetry.circonus_submission_url": _SCRAPE,
+    "snapshot_agent.azure_blob_storage": "Use local_storage, or aws_storage with any S3-compatible store",
+    "snapshot_agent.google_storage": "Use local_storage, or aws_storage with any S3-compatible store",
+    "snapshot_agent.aws_storage.s3_static_snapshot_name": "Remove it: every snapshot has its own name",
+    **{
+        f"snapshot_agent.aws_storage.{name}": f"Set {variable} in the agent's environment instead"
+        for name, variable in (
+            ("role_arn", "AWS_ROLE_ARN"),
+            ("role_session_name", "AWS_ROLE_SESSION_NAME"),
+            ("web_identity_token_file", "AWS_WEB_IDENTITY_TOKEN_FILE"),
+            ("sts_endpoint", "AWS_ENDPOINT_URL_STS"),
+        )
+    },
 }
 """Keys that are refused if they request something, with the remedy."""
 
@@ -28,6 +40,11 @@ _CONSOLE = "the console shows only the metrics of the servers"
 _METRIC_NAMES = "metrics have the names of Consul 1.8"
 _VOTES = "a feature of Consul Enterprise: every server has a vote"
 _UPGRADES = "a feature of Consul Enterprise: autopilot treats all servers alike"
+_SNAPSHOT_AGENT = (
+    "http_addr", "token", "datacenter", "ca_file", "ca_path", "cert_file", "key_file", "license_path",
+    "tls_server_name", "login", "log", "snapshot.stale", "snapshot.service", "snapshot.deregister_after",
+    "snapshot.lock_key", "snapshot.max_failures", "aws_storage.iam_endpoint",
+)  # fmt: skip
 
 WITHOUT_EFFECT: dict[str, str] = {
     "ui_config.metrics_provider": _CONSOLE,
@@ -58,6 +75,10 @@ WITHOUT_EFFECT: dict[str, str] = {
     "telemetry.disable_compat_1.9": _METRIC_NAMES,
     "telemetry.disable_compat_1.10": _METRIC_NAMES,
     "telemetry.disable_compat_1.11": _METRIC_NAMES,
+    **{
+        f"snapshot_agent.{name}": "the leader takes the snapshots itself"
+        for name in _SNAPSHOT_AGENT
+    },
     **dict.fromkeys(FIXED, "Consul does not let it be changed either"),
 }
 """Keys or whole sections without an effect, with the consequence. Values like false or "" request nothing,

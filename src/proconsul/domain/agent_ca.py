@@ -162,7 +162,7 @@ class AgentCaState(Struct, frozen=True):
         known = [signer for signer in trust.signers if signer.root_id in kept_ids]
         trust = Trust(
             (*kept, root.root),
-            (*known, KnownSigner(datacenter, root.key_id, root.key_id)),
+            (*known, KnownSigner(datacenter, key_id=root.key_id, root_id=root.root.key_id)),
             Phase.TRUST if kept else Phase.STABLE,
             () if trust.phase is Phase.STABLE else trust.skipped,
         )

@@ -136,6 +136,30 @@ class MetricSeries(ReportRecord, frozen=True):
     """Unix seconds and values, the oldest first."""
 
 
+class SavedSnapshot(ReportRecord, frozen=True):
+    """A verified snapshot. `location` is an S3 URL, or a path on `node`. `time` is RFC 3339."""
+
+    location: str
+    node: str
+    time: str
+    index: int
+    size_bytes: int
+
+
+class SnapshotsReport(ReportRecord, frozen=True):
+    """A server's schedule, and the last good snapshot of its datacenter."""
+
+    location: str
+    interval_seconds: int
+    retain: int
+    last: SavedSnapshot | None = None
+    age_seconds: int | None = None
+    failures: int = 0
+    """Consecutive attempts that failed. `reason` and `remedy` describe the last one."""
+    reason: str = ""
+    remedy: str = ""
+
+
 class ServerDetails(ReportRecord, frozen=True):
     """The response of `Internal.ServerDetails`."""
 
@@ -144,3 +168,4 @@ class ServerDetails(ReportRecord, frozen=True):
     raft: RaftProgress
     disk: Disk | None = None
     metrics: tuple[MetricSeries, ...] = ()
+    snapshots: SnapshotsReport | None = None

@@ -93,6 +93,7 @@ async def start_command(
     *,
     stdin: bytes = b"",
     environment: Mapping[str, str] | None = None,
+    pass_fds: Sequence[int] = (),
 ) -> RunningCommand:
     """Starts a command in its own process group. Raises `CommandFailed`."""
     loop = asyncio.get_running_loop()
@@ -105,6 +106,7 @@ async def start_command(
             stderr=asyncio.subprocess.STDOUT,
             env={**os.environ, **(environment or {})},
             start_new_session=True,
+            pass_fds=pass_fds,
         )
     except (OSError, ValueError) as error:
         raise CommandFailed(f"{argv[0] if argv else 'nothing'}: {error}") from error

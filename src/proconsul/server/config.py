@@ -13,6 +13,7 @@ from proconsul.cluster.identity import Identity
 from proconsul.cluster.pools import GossipSettings
 from proconsul.domain.auto_config import IntroRules
 from proconsul.domain.operator import DEFAULT_AUTOPILOT, AutopilotConfig
+from proconsul.domain.scheduled_snapshots import SnapshotSchedule
 from proconsul.net.tls_config import TlsConfig
 from proconsul.raft.core.types import Config as RaftConfig
 from proconsul.rpc.limits import Rates
@@ -66,6 +67,7 @@ class ServerConfig(Section, frozen=True):
     agent_ca: bool = False
     """`agent_ca.enabled`: the servers sign the certificates of agents. It needs `data_dir`."""
     agent_cert_ttl_s: float = defaults.AGENT_CERT_TTL_S
+    snapshot_schedule: SnapshotSchedule = field(default_factory=SnapshotSchedule)
     mesh_gateway_federation: bool = False
     federation_anti_entropy: bool = True
     federation_prune_s: float = defaults.FEDERATION_PRUNE_S

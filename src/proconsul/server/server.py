@@ -49,6 +49,7 @@ from proconsul.server.promotion.exchange import RoleExchange
 from proconsul.server.readiness import Readiness
 from proconsul.server.removal.enforcement import keep_out
 from proconsul.server.routes import ServerRoutes
+from proconsul.server.scheduled_snapshots.schedule import ScheduledSnapshots
 from proconsul.server.streaming.publisher import EventPublisher
 from proconsul.server.subsystems import subsystems
 from proconsul.server.takeover import Takeover, pending_digest, raft_directory
@@ -130,10 +131,11 @@ class Server:
         self.federation_port = FederationPort(self.context, network, self.routes, self.tls)
         self.leadership = ServerLeadership(self._scope, self.readiness, self._leader_routines)
         self.role_exchange = RoleExchange(self.context, network, self.routes)
-        self.subsystems = subsystems(self)
         self.snapshots = Snapshots(
             self.context, self.raft, self.routes, self.leadership, network.dialer
         )
+        self.scheduled_snapshots = ScheduledSnapshots(self.context, self.raft, self.snapshots)
+        self.subsystems = subsystems(self)
         self._forwarder = self._make_forwarder()
         self.try_call, self.still_holds = self._forwarder.try_call, self._forwarder.still_holds
         self.conditional_reads = ConditionalReads(
@@ -264,6 +266,7 @@ class Server:
             self.raft.measure()
             self.metrics.gauge("consul.server.isLeader", int(self.is_leader))
             self.network.gossip.measure()
+            self.scheduled_snapshots.measure()
             await asyncio.sleep(MEASURE_S)
 
     async def leave(self) -> None:

@@ -82,5 +82,8 @@ def subsystems(server: Server) -> list[Subsystem]:
         removal(context, network.gossip, server.role_exchange),
         history(context, relay, server.acl, recorder, names),
         replication(context, replicators),
-        reports(context, relay, port, replicators, server.raft, server.views),
+        server.scheduled_snapshots.subsystem(),
+        reports(
+            context, relay, port, replicators, server.raft, server.views, server.scheduled_snapshots
+        ),
     ]

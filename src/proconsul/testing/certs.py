@@ -9,6 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import partial
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Literal
 
@@ -80,7 +81,7 @@ class TestAuthority:
             .not_valid_before(end - timedelta(days=2))
             .not_valid_after(end)
             .add_extension(
-                x509.SubjectAlternativeName([x509.DNSName(item) for item in names]),
+                x509.SubjectAlternativeName([_san(item) for item in names]),
                 critical=False,
             )
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
@@ -103,6 +104,13 @@ class TestAuthority:
         path.touch(mode=0o600)
         path.write_text(text, encoding="ascii")
         return str(path)
+
+
+def _san(name: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ip_address(name))
+    except ValueError:
+        return x509.DNSName(name)
 
 
 def _pem(certificate: x509.Certificate) -> str:

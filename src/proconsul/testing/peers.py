@@ -65,6 +65,11 @@ def nomad() -> str:
     return str(_from_conda("bin/nomad"))
 
 
+def seaweedfs() -> str:
+    """Returns the path of SeaweedFS, which has an S3 server."""
+    return str(_from_conda("bin/weed"))
+
+
 def cni_plugins() -> Path:
     """Returns the directory of the programs with which Nomad builds its bridge network."""
     path = Path("/usr/lib/cni")

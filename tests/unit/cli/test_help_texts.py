@@ -31,6 +31,7 @@ _NOT_ALONE = (
     "watch",
     "snapshot decode",
     "snapshot inspect",
+    "snapshot list",
     "migrate check -snapshot",
     "troubleshoot ports",
     "validate",

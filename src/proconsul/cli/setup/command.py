@@ -53,6 +53,10 @@ def _check_flags(parsed: Parsed) -> None:
                 f"-{min(wrong)} sets this machine up, but -{min(for_others)} writes files for others:"
                 " leave one of them out"
             )
+    elif "join" in given and "from-snapshot" in given:
+        raise CommandError(
+            "-from-snapshot is only for the primary's first server: leave it or -join out"
+        )
     elif "join" not in given and (wrong := given.keys() & {"via", "force"}):
         raise CommandError(
             f"-{min(wrong)} has no effect on a first server: add -join, or leave it out"
@@ -97,6 +101,11 @@ Usage: proconsul setup [options]
             "role",
             "server, gateway or client. Repeat it for a server that is also a gateway. Default: the"
             " invitation's only role, or server without -join.",
+        ),
+        string_flag(
+            "from-snapshot",
+            "FILE or s3://BUCKET/KEY. Takes the CA and the tokens from a snapshot, so that it can be"
+            " restored here after all servers of the federation were lost.",
         ),
         string_flag("node", "Name of this machine. Default: its host name."),
         string_flag(

@@ -36,6 +36,8 @@ class Credentials:
     tokens: Mapping[str, str]
     write_certificate: Callable[[Path], object]
     """Takes the data directory."""
+    management_token: str = ""
+    """For a federation's first server. If it is empty, a new one is made."""
 
 
 def new_gossip_key() -> str:

@@ -35,6 +35,8 @@ class Plan:
     via: tuple[Address, ...]
     directory: Path | None
     """None for a service of the system."""
+    snapshot: str = ""
+    """The file or S3 URL from which a first server takes its CA and tokens."""
 
     @property
     def config(self) -> Path:
@@ -80,6 +82,7 @@ def make_plan(parsed: Parsed) -> Plan:
         invitation,
         tuple(_remote_address("-via", text) for text in parsed["via"]),
         Path(parsed["dir"]).absolute() if parsed["dir"] else None,
+        parsed["from-snapshot"],
     )
 
 

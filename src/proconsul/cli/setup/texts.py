@@ -184,6 +184,8 @@ TimeoutStopSec=45
 KillMode=mixed
 StateDirectory=proconsul
 StateDirectoryMode=0700
+# For scheduled snapshots, if it exists
+ReadWritePaths=-/var/backups/proconsul
 
 # The agent needs the network and its own directory. Scripts of health checks run with the same
 # limits. For DNS on port 53 give it CAP_NET_BIND_SERVICE in both capability settings.

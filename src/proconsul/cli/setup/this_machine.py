@@ -44,14 +44,20 @@ def set_up(parsed: Parsed) -> None:
             out(f"==> Kept the files in {plan.config}, which an earlier run wrote")
         else:
             _check_former_agent(plan, force=parsed["force"])
-            _install(plan)
+            _install(plan, parsed)
         (plan.config / PENDING_KEY_FILE).unlink(missing_ok=True)
         config = load_config(["-config-dir", str(plan.config)]).config
         if not starts:
             services.print_commands(plan, config)
         elif services.start(plan, config, parsed["wait"]):
             (plan.config / FIRST_START_FILE).unlink(missing_ok=True)
-    if plan.invitation is None and (token := plan.config / MANAGEMENT_TOKEN_FILE).exists():
+    if plan.snapshot:
+        out(
+            "\nThe server has the CA and the tokens of the snapshot. Now restore the data:\n\n"
+            f"    export CONSUL_HTTP_TOKEN=$(cat {shlex.quote(str(plan.config / MANAGEMENT_TOKEN_FILE))})\n"
+            f"    proconsul snapshot restore {shlex.quote(plan.snapshot)}"
+        )
+    elif plan.invitation is None and (token := plan.config / MANAGEMENT_TOKEN_FILE).exists():
         out(
             f"\nThe token in {token} may do everything. Keep a copy in a safe place.\n"
             "To add servers and gateways:\n\n"
@@ -63,6 +69,8 @@ def set_up(parsed: Parsed) -> None:
 def _stamp(plan: Plan) -> str:
     line = plan.invitation
     origin = f"invitation {hash_secret(line.secret)[:ID_CHARS]}" if line else "first server"
+    if plan.snapshot:
+        origin += " from a snapshot"
     return f"{_STAMP}{plan.identity_flags()} {plan.address_flags()} ({origin})"
 
 
@@ -109,13 +117,17 @@ def _knows_the_ca(plan: Plan) -> bool:
     return bool(plan.invitation and pinned_roots(bundle, plan.invitation.pins))
 
 
-def _install(plan: Plan) -> None:
+def _install(plan: Plan, parsed: Parsed) -> None:
     host.check_private(plan.config)
     if plan.directory and plan.data.exists():
         host.check_private(plan.data)
     preview = _preview_config(plan)
     _check_can_run(plan, preview)
-    if plan.invitation is None:
+    if plan.snapshot:
+        from proconsul.cli.setup.from_snapshot import recover
+
+        obtained = recover(plan, parsed)
+    elif plan.invitation is None:
         obtained = credentials.create(plan)
     else:
         obtained = credentials.redeem(plan, plan.invitation, preview.ports.serf_lan)
@@ -198,7 +210,7 @@ def _write_config(plan: Plan, obtained: Credentials) -> None:
     (plan.config / "tokens").mkdir(exist_ok=True)
     (plan.config / "tokens").chmod(plan.config.stat().st_mode)
     if plan.invitation is None:
-        management = new_token()
+        management = obtained.management_token or new_token()
         tls_files.write(plan.config / MANAGEMENT_TOKEN_FILE, management + "\n")
         write_for_service(FIRST_START_FILE, texts.first_start_config(management, obtained.tokens))
     else:

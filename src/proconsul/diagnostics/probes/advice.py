@@ -10,12 +10,13 @@ from proconsul.runtime.disk_space import RESERVE_BYTES
 
 DISK_LOW_BYTES = 1 << 30
 UNAPPLIED_MAX = 1000
+SNAPSHOT_GRACE_S = 60
 
 
 def advise(overview: Overview) -> list[Advice]:
     """Returns all advice, the most urgent first."""
     found = [advice for server in overview.servers for advice in _about_server(server)]
-    found = [*_about_quorum(overview), *found]
+    found = [*_about_quorum(overview), *found, *_about_snapshots(overview)]
     if len(versions := {server.version for server in overview.servers} - {""}) > 1:
         reason = f"The servers run different versions: {', '.join(sorted(versions))}."
         remedy = "Finish the upgrade one server at a time, and the leader last."
@@ -45,6 +46,21 @@ def _about_quorum(overview: Overview) -> Iterator[Advice]:
     elif voters % 2 == 0:
         reason = f"{voters} voters tolerate no more failures than {voters - 1}."
         yield Advice(Severity.NOTE, "even-voters", reason, "Add or remove one server.")
+
+
+def _about_snapshots(overview: Overview) -> Iterator[Advice]:
+    if (report := overview.snapshots) is None:
+        return
+    if report.failures:
+        yield Advice(Severity.WARNING, "snapshots-fail", report.reason, report.remedy)
+    elif (report.age_seconds or 0) > 2 * report.interval_seconds + SNAPSHOT_GRACE_S:
+        reason = "The last good snapshot is older than two intervals."
+        remedy = "Check that a server with `snapshot_agent` leads, and that the storage responds."
+        yield Advice(Severity.WARNING, "snapshots-overdue", reason, remedy)
+    if nodes := [row.node for row in overview.servers if row.version and not row.snapshots]:
+        reason = f"No snapshots are taken while {' or '.join(nodes)} leads."
+        remedy = "Run proconsul with the same `snapshot_agent` settings on every server."
+        yield Advice(Severity.WARNING, "snapshots-unscheduled", reason, remedy)
 
 
 def _about_server(server: ServerRow) -> Iterator[Advice]:

@@ -11,7 +11,13 @@ from msgspec import field
 from proconsul.diagnostics.probes.findings import Freshness, Problem, State
 from proconsul.domain.autopilot import SERF_ALIVE, ServerHealth
 from proconsul.domain.operator import AutopilotConfig
-from proconsul.federation.reports import Disk, MetricSeries, RaftProgress, ReportRecord
+from proconsul.federation.reports import (
+    Disk,
+    MetricSeries,
+    RaftProgress,
+    ReportRecord,
+    SnapshotsReport,
+)
 from proconsul.federation.status_rows import rfc3339
 
 
@@ -84,6 +90,7 @@ class ServerRow(ReportRecord, frozen=True):
     disk: Disk | None = None
     metrics: Sequence[MetricSeries] = ()
     problem: Problem | None = None
+    snapshots: SnapshotsReport | None = None
 
 
 class Overview(ReportRecord, frozen=True):
@@ -99,3 +106,5 @@ class Overview(ReportRecord, frozen=True):
     autopilot: AutopilotRow | None = None
     advice: Sequence[Advice] = ()
     servers: Sequence[ServerRow] = ()
+    snapshots: SnapshotsReport | None = None
+    """The leader's report, or else that of another server."""

@@ -56,6 +56,9 @@ class ServerOverviews:
                 return self._last_known(datacenter, peers.problem)
             peers = ProbeResult(details.peers[:SERVERS_MAX])
         overview = await self._collect(datacenter, peers.value or [])
+        rows = sorted(overview.servers, key=lambda row: not row.leader)
+        snapshots = next((row.snapshots for row in rows if row.snapshots), None)
+        overview = replace(overview, snapshots=snapshots)
         advice = advise(overview)
         state = worst(_STATES[item.severity] for item in advice)
         overview = replace(overview, state=state, advice=advice)
@@ -116,7 +119,14 @@ def _server(
         row = replace(row, health=HealthRow.of(health), version=version)
     if own := reply.value:
         version = f"proconsul {own.version}"
-        row = replace(row, version=version, raft=own.raft, disk=own.disk, metrics=own.metrics)
+        row = replace(
+            row,
+            version=version,
+            raft=own.raft,
+            disk=own.disk,
+            metrics=own.metrics,
+            snapshots=own.snapshots,
+        )
     return row
 
 

@@ -32,14 +32,21 @@ class MachineToken(Struct, frozen=True):
     token: t.ACLToken
 
 
+def machine_token(token: t.ACLToken, datacenter: str) -> MachineToken | None:
+    """Returns None unless the token belongs to an enrolled machine of the datacenter."""
+    label = _DESCRIPTION.match(token.description)
+    if label and label[3] == datacenter and not token.local:
+        return MachineToken(label[2].lower(), label[1], token)
+    return None
+
+
 async def machine_tokens(context: ServerContext, datacenter: str) -> list[MachineToken]:
     """Returns the tokens of all enrolled machines of a datacenter."""
     found: list[MachineToken] = []
 
     def collect(token: t.ACLToken) -> bool:
-        label = _DESCRIPTION.match(token.description)
-        if label and label[3] == datacenter and not token.local:
-            found.append(MachineToken(label[2].lower(), label[1], token))
+        if row := machine_token(token, datacenter):
+            found.append(row)
         return False
 
     await run_steps(context.store.acl.all(TOKENS, collect))

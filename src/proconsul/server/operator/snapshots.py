@@ -11,7 +11,7 @@ import logging
 import tempfile
 import time
 from collections.abc import AsyncIterator, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from typing import IO, TYPE_CHECKING, BinaryIO, TypeVar, cast
 
 from proconsul.domain import errors
@@ -23,7 +23,7 @@ from proconsul.raft.node import RaftNode, RestoreUndecided
 from proconsul.raft.snapshots import Snapshot
 from proconsul.rpc.dialer import Dialer, HopError
 from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotRelay, serve
-from proconsul.runtime.workers import load
+from proconsul.runtime.workers import WorkerPool, load
 from proconsul.state.errors import FsmError
 from proconsul.state.portability import Ineffective, examine, unshareable
 from proconsul.util.errors import ProconsulError
@@ -72,6 +72,9 @@ class Snapshots:
         # With common slots, two followers that pass requests to each other would wait for each other.
         self._to_leader, self._to_others = SnapshotRelay(dialer), SnapshotRelay(dialer)
         self._saves = asyncio.Semaphore(SAVES_MAX)
+        self._scratch = WorkerPool("snapshot-scratch", SAVES_MAX, calls_max=SAVES_MAX)
+        self.restores = 0
+        """How often this server has replaced the state as the leader."""
 
     async def serve(self, stream: PushStream) -> None:
         """Answers the one request of a snapshot connection."""
@@ -134,6 +137,23 @@ class Snapshots:
         return response, SnapshotBody(
             lambda: asyncio.to_thread(archive.read, READ_BYTES), held.close
         )
+
+    @asynccontextmanager
+    async def temporary_archive(
+        self, directory: str, timeout_s: float
+    ) -> AsyncIterator[tuple[int, int]]:
+        """Yields the index of a consistent snapshot, and the descriptor of a file with its archive.
+
+        It is for the leader's own use, and checks no token. "" is the system's temporary directory.
+        Raises `ProconsulError` and `OSError`, which includes the timeout.
+        """
+        with ExitStack() as stack:
+            async with asyncio.timeout(timeout_s):
+                file = await self._scratch.run(_temporary_file, directory or None)
+                stack.enter_context(_closing(file))
+                response = await self._archive(SnapshotRequest(), file)
+                await self._scratch.run(file.flush)
+            yield response.index, file.fileno()
 
     async def _archive(self, request: SnapshotRequest, archive: IO[bytes]) -> SnapshotResponse:
         """Fills `archive`, and rewinds it."""
@@ -245,6 +265,7 @@ class Snapshots:
         except ProconsulError as error:
             log.error("failed to restore snapshot: id=%s: %s", meta.id, error)
             return _failed(str(error))
+        self.restores += 1
         if failure is None:
             log.info("restored snapshot: id=%s index=%d", meta.id, meta.index)
         unmade = await self._reassert(barrier=failure is None)
@@ -267,8 +288,8 @@ class Snapshots:
         return failure
 
 
-def _temporary_file() -> BinaryIO:
-    return tempfile.TemporaryFile(prefix="proconsul-snapshot-")
+def _temporary_file(directory: str | None = None) -> BinaryIO:
+    return tempfile.TemporaryFile(prefix="proconsul-snapshot-", dir=directory)
 
 
 @contextmanager

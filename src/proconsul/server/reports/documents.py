@@ -77,7 +77,10 @@ def _progress(kind: str, status: ReplicationStatus) -> reports.ReplicaProgress:
 
 
 async def details(
-    context: ServerContext, raft: RaftNode, views: RaftViews
+    context: ServerContext,
+    raft: RaftNode,
+    views: RaftViews,
+    snapshots: reports.SnapshotsReport | None,
 ) -> reports.ServerDetails:
     """Returns what only this server knows about itself."""
     data_dir = context.config.data_dir
@@ -92,7 +95,9 @@ async def details(
         snapshot_index=int(stats["last_snapshot_index"]),
     )
     charts = tuple(_series(intervals, *chart) for chart in _CHARTS)
-    return reports.ServerDetails(VERSION, views.peers().servers or [], progress, disk, charts)
+    return reports.ServerDetails(
+        VERSION, views.peers().servers or [], progress, disk, charts, snapshots
+    )
 
 
 def _disk(directory: Path) -> reports.Disk | None:

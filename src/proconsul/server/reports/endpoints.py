@@ -33,6 +33,7 @@ from proconsul.server.context import ServerContext
 from proconsul.server.federation_states.port import FederationPort
 from proconsul.server.operator.status import RaftViews
 from proconsul.server.routes import ServerRoutes
+from proconsul.server.scheduled_snapshots.schedule import ScheduledSnapshots
 from proconsul.server.subsystem import Subsystem
 from proconsul.util.defaults import STATUS_S
 
@@ -107,6 +108,7 @@ def reports(
     replicators: Mapping[str, Replicator],
     raft: RaftNode,
     views: RaftViews,
+    snapshots: ScheduledSnapshots,
 ) -> Subsystem:
     """Returns the endpoints. The code that makes the reports is loaded with the first request."""
 
@@ -122,7 +124,7 @@ def reports(
     async def make_details() -> ServerReport:
         from proconsul.server.reports import documents
 
-        return documents.encoded(await documents.details(context, raft, views))
+        return documents.encoded(await documents.details(context, raft, views, snapshots.report()))
 
     async def clock(_request: DCSpecificRequest, _call: Call) -> ServerClock:  # noqa: ASYNC124 - as all handlers
         return ServerClock(port.node, context.unix_ns() / 1e9)

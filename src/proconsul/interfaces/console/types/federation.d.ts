@@ -127,6 +127,13 @@ export interface ServersReport {
   Quorum: number;
   FailureTolerance: number | null;
   Autopilot: Autopilot | null;
-  Advice: { Severity: string; Node: string; Reason: string; Remedy: string }[];
+  Snapshots: {
+    Location: string;
+    IntervalSeconds: number;
+    Retain: number;
+    Last: { Location: string; Node: string; SizeBytes: number } | null;
+    AgeSeconds: number | null;
+  } | null;
+  Advice: { Severity: string; Cause: string; Node: string; Reason: string; Remedy: string }[];
   Servers: Server[];
 }

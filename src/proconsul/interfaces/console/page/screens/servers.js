@@ -32,6 +32,7 @@ function overview(report) {
   return html`
     ${View === "unreachable" && notice("bad", `Datacenter ${Datacenter} does not answer`, age)}
     ${View === "live" && quorum(report)}
+    ${View === "live" && snapshots(report)}
     ${Advice.map((advice) => notice(toneOf(advice.Severity), prose(advice.Reason), remedy(advice.Remedy)))}
     <div class="tiles">
       ${Servers.map((server) => serverCard(server, Datacenter, View === "live"))}
@@ -47,6 +48,23 @@ function quorum({ Leader, Voters, Quorum, FailureTolerance, Servers }) {
     ["Quorum", html`${Quorum}<small>of ${count(Voters, "voter")}</small>`],
     ["Failures it can survive", FailureTolerance ?? "Unknown", FailureTolerance ? "good" : "warn"],
   ]);
+}
+
+/** @param {ServersReport} report */
+function snapshots({ Snapshots, Advice, Servers }) {
+  if (!Snapshots) {
+    const advice = "Add `snapshot_agent` to the configuration of every server, and reload them (docs/snapshots.md).";
+    return Servers.some(({ Raft }) => Raft) && notice(toneOf("note"), "No snapshots are scheduled", prose(advice));
+  }
+  const { Last, AgeSeconds, IntervalSeconds, Retain, Location } = Snapshots;
+  const schedule = `Every ${duration(IntervalSeconds)}, keeping ${Retain || "all"}.`;
+  const hasProblem = Advice.some(({ Cause }) => Cause.startsWith("snapshots-"));
+  if (!Last) {
+    const details = html`${schedule} Location: <code>${Location}</code>`;
+    return notice(hasProblem ? "bad" : "warn", "No good snapshot yet", details);
+  }
+  const details = html`${schedule} ${Last.Node} saved ${bytes(Last.SizeBytes)} to <code>${Last.Location}</code>`;
+  return notice(hasProblem ? "warn" : "good", `Last good snapshot: ${duration(AgeSeconds ?? 0)} ago`, details);
 }
 
 /** @param {Autopilot} settings */
@@ -69,7 +87,7 @@ function serverCard(server, dc, isLive) {
       ["Version", server.Version],
       ["Autopilot", Health && (Health.Healthy ? status("good", "Healthy") : status("bad", "Unhealthy"))],
       ["Raft", Raft && `Term ${Raft.Term}, ${number(Raft.AppliedIndex)} of ${number(Raft.CommitIndex)} applied`],
-      ["Snapshot", Raft && (Raft.SnapshotIndex ? `At index ${number(Raft.SnapshotIndex)}` : "None yet")],
+      ["Raft snapshot", Raft && (Raft.SnapshotIndex ? `At index ${number(Raft.SnapshotIndex)}` : "None yet")],
       ["Disk", Disk && disk(Disk)],
     ]),
     Problem && note(Problem.Reason),

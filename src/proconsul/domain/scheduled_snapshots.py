@@ -1,0 +1,89 @@
+"""The settings of scheduled snapshots, and the names of their files."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, datetime
+from typing import ClassVar, NamedTuple
+
+from proconsul.util.section import Section
+
+S3_SCHEME = "s3://"
+DIGEST_CHARS = 8
+_TIME = "%Y%m%dT%H%M%SZ"
+_NAME = re.compile(
+    r"proconsul-([a-z0-9_-]+)-(\d{8}T\d{6}Z)-(\d{1,20})-([0-9a-f]{8})-([0-9a-f]{8})\.snap"
+)
+
+
+class S3Settings(Section, frozen=True):
+    """`snapshot_agent.aws_storage`. Without keys, the environment or the machine's role is used."""
+
+    hidden: ClassVar = frozenset({"access_key_id", "secret_access_key", "session_token"})
+
+    s3_bucket: str = ""
+    s3_key_prefix: str = ""
+    s3_region: str = ""
+    s3_endpoint: str = ""
+    s3_ca_file: str = ""
+    s3_force_path_style: bool = False
+    s3_server_side_encryption: bool = False
+    s3_enable_kms: bool = False
+    s3_kms_key: str = ""
+    access_key_id: str = ""
+    secret_access_key: str = ""
+    session_token: str = ""
+
+
+class SnapshotSchedule(Section, frozen=True):
+    """`snapshot_agent`. If it is enabled, exactly one of `path` and `s3` is set."""
+
+    enabled: bool = False
+    interval_s: float = 3600.0
+    retain: int = 30
+    """0 keeps all snapshots."""
+    timeout_s: float = 600.0
+    local_scratch_path: str = ""
+    path: str = ""
+    s3: S3Settings | None = None
+
+    @property
+    def location(self) -> str:
+        """The directory or `s3://BUCKET/PREFIX`, without a slash at the end."""
+        if self.s3 is None:
+            return self.path.rstrip("/")
+        return f"{S3_SCHEME}{self.s3.s3_bucket}/{self.s3.s3_key_prefix.strip('/')}".rstrip("/")
+
+
+class SnapshotName(NamedTuple):
+    """The parts of a file's name. Names sort from the oldest to the newest."""
+
+    taken: datetime
+    raft_index: int
+    datacenter: str
+    series: str
+    """Eight hex digits, which a cluster chooses once. Retention stays within a series."""
+    digest: str
+    """The first `DIGEST_CHARS` hex digits of the file's SHA-256."""
+
+    @property
+    def file(self) -> str:
+        """The name of the file."""
+        parts = f"{self.taken:{_TIME}}-{self.raft_index}-{self.series}-{self.digest}"
+        return f"proconsul-{self.datacenter}-{parts}.snap"
+
+    def is_before(self, other: SnapshotName) -> bool:
+        """Returns True if this is an older snapshot of the same cluster."""
+        return (self.datacenter, self.series) == (other.datacenter, other.series) and self < other
+
+
+def parse_name(file: str) -> SnapshotName | None:
+    """Returns None unless `file` is exactly the name of a scheduled snapshot."""
+    if not (found := _NAME.fullmatch(file)):
+        return None
+    try:
+        taken = datetime.strptime(found[2], _TIME).replace(tzinfo=UTC)
+    except ValueError:
+        return None
+    name = SnapshotName(taken, int(found[3]), found[1], found[4], found[5])
+    return name if name.file == file else None

@@ -1,0 +1,1 @@
+"""Takes snapshots on a schedule, and keeps them in a directory or in S3 (ADR 32)."""

@@ -1,0 +1,206 @@
+"""Decides when the leader takes a snapshot, and replicates the outcome to the other servers."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from proconsul.cluster.rate import Signal
+from proconsul.domain import connect as ca
+from proconsul.domain.base import prepared
+from proconsul.domain.messages import MessageType
+from proconsul.domain.scheduled_snapshots import SnapshotSchedule
+from proconsul.federation.reports import SavedSnapshot, SnapshotsReport
+from proconsul.federation.status_rows import rfc3339
+from proconsul.raft.node import RaftNode
+from proconsul.server.context import ServerContext
+from proconsul.server.operator.snapshots import Snapshots
+from proconsul.server.scheduled_snapshots.job import JobResult, SnapshotJob, run_job
+from proconsul.server.subsystem import Subsystem
+from proconsul.util.errors import ProconsulError
+
+log = logging.getLogger("proconsul.server.snapshot")
+
+ROW_ID = "proconsul:scheduled-snapshots"
+"""A row among the CA provider's states. Unlike system metadata, every version of Consul can store it."""
+CHECK_S = 5.0
+"""How often the leader looks at the wall clock, which may jump."""
+RETRY_S_MIN, RETRY_S_MAX = 10.0, 300.0
+CLOCK_SKEW_S = 60.0
+
+
+class ScheduleState(Struct, frozen=True):
+    """The replicated state of the schedule."""
+
+    series: str = ""
+    servers: frozenset[str] = frozenset()
+    """The IDs in Raft. If none is there now, the row came with a snapshot of another cluster."""
+    taken_s: float = 0.0
+    """The Unix time of `last`, or 0."""
+    last: SavedSnapshot | None = None
+    is_restored: bool = False
+    """True if the state was replaced after `last`."""
+    failures: int = 0
+    """Consecutive attempts that failed, even if only in retention."""
+    reason: str = ""
+    remedy: str = ""
+
+    def due_in_s(self, schedule: SnapshotSchedule, now_s: float) -> float:
+        """Returns the time from `now_s` (Unix time) until the next snapshot, which is 0 if it is due."""
+        has_moved = not self.last or self.last.location.rpartition("/")[0] != schedule.location
+        if has_moved or self.is_restored or self.taken_s > now_s + CLOCK_SKEW_S:
+            return 0.0
+        return max(self.taken_s + schedule.interval_s - now_s, 0.0)
+
+
+class ScheduledSnapshots:
+    """The leader routine, and what every server reports about it."""
+
+    def __init__(self, context: ServerContext, raft: RaftNode, snapshots: Snapshots) -> None:
+        self._context, self._raft, self._snapshots = context, raft, snapshots
+        self._schedule = context.config.snapshot_schedule
+        self._changed = Signal()
+        self._state, self._term = ScheduleState(), ""
+        """The leader's copy, valid in this Raft term. It outlasts restores and failed writes."""
+        self._restores = 0
+        self._retry_at = 0.0
+        """On the event loop's clock."""
+
+    def subsystem(self) -> Subsystem:
+        """Returns the leader routine."""
+        return Subsystem([], leader_routines={"scheduled-snapshots": self._lead})
+
+    def reconfigure(self, schedule: SnapshotSchedule) -> None:
+        """Applies the settings of a reload, and retries a failed snapshot without delay."""
+        if self._schedule.enabled and not schedule.enabled:
+            self._set_gauges(0, 0, 0)
+        self._schedule, self._retry_at = schedule, 0.0
+        self._changed.fire()
+
+    def measure(self) -> None:
+        """Sets the gauges. Without a good snapshot, the age counts from 1970 and exceeds any threshold."""
+        if self._schedule.enabled:
+            state = self._current()
+            self._set_gauges(self._age_s(state), self._schedule.interval_s, state.failures)
+
+    def _set_gauges(self, age_s: float, interval_s: float, failures: int) -> None:
+        self._context.metrics.gauge("consul.snapshot.scheduled.age", age_s)
+        self._context.metrics.gauge("consul.snapshot.scheduled.interval", interval_s)
+        self._context.metrics.gauge("consul.snapshot.scheduled.failures", failures)
+
+    def report(self) -> SnapshotsReport | None:
+        """Returns None if this server has no schedule."""
+        if not self._schedule.enabled:
+            return None
+        schedule, state = self._schedule, self._current()
+        return SnapshotsReport(
+            schedule.location,
+            round(schedule.interval_s),
+            schedule.retain,
+            state.last,
+            self._age_s(state) if state.last else None,
+            state.failures,
+            state.reason,
+            state.remedy,
+        )
+
+    def _now_s(self) -> float:
+        return self._context.unix_ns() / 1e9
+
+    def _age_s(self, state: ScheduleState) -> int:
+        return max(int(self._now_s() - state.taken_s), 0)
+
+    def _servers(self) -> frozenset[str]:
+        return frozenset(peer.id for peer in self._raft.configuration()[0].servers)
+
+    def _current(self) -> ScheduleState:
+        return self._state if self._term == self._raft.stats()["term"] else self._stored()
+
+    def _stored(self) -> ScheduleState:
+        if row := self._context.store.connect.provider_state(ROW_ID):
+            with suppress(msgspec.DecodeError):
+                state: ScheduleState = msgspec.json.decode(
+                    row.root_cert, type=prepared(ScheduleState)
+                )
+                if state.servers & self._servers():
+                    return state
+        return ScheduleState()
+
+    async def _lead(self) -> None:
+        """Runs the schedule. A restore starts all leader routines again, in the same term."""
+        self._state, self._term = self._current(), self._raft.stats()["term"]
+        if self._restores != self._snapshots.restores:
+            self._restores = self._snapshots.restores
+            self._state = replace(self._state, is_restored=True)
+        self._retry_at, clock = 0.0, asyncio.get_running_loop().time
+        while True:
+            if not self._schedule.enabled:
+                await self._changed.wait(self._schedule.interval_s)
+                continue
+            await self._replicate()
+            schedule = self._schedule
+            wait_s = max(self._state.due_in_s(schedule, self._now_s()), self._retry_at - clock())
+            if wait_s > 0 or not schedule.enabled:
+                await self._changed.wait(min(wait_s, CHECK_S))
+            elif not await self._attempt(schedule) and schedule is self._schedule:
+                backoff_s = RETRY_S_MIN * 2 ** min(self._state.failures - 1, 10)
+                self._retry_at = clock() + min(backoff_s, RETRY_S_MAX, schedule.interval_s)
+
+    async def _replicate(self) -> None:
+        series = self._state.series or self._context.rng.randbytes(4).hex()
+        self._state = replace(self._state, series=series, servers=self._servers())
+        if self._state == self._stored():
+            return
+        self.measure()
+        value = msgspec.json.encode(self._state).decode()
+        row = ca.CAConsulProviderState(id=ROW_ID, root_cert=value)
+        request = ca.CARequest(op=ca.CA_SET_PROVIDER_STATE, provider_state=row)
+        try:
+            await self._context.apply(MessageType.CONNECT_CA, request)
+        except (ProconsulError, TimeoutError) as error:
+            log.warning("failed to replicate the state of scheduled snapshots: %s", error)
+
+    async def _attempt(self, schedule: SnapshotSchedule) -> bool:
+        """Takes a snapshot, and records the outcome. Returns True if it was stored and verified."""
+        taken_s, node = self._now_s(), self._context.config.identity.node_name
+        index, result = await self._take(schedule, taken_s)
+        state = replace(self._state, failures=0, reason="", remedy="")
+        if result.file:
+            location = f"{schedule.location}/{result.file}"
+            last = SavedSnapshot(location, node, rfc3339(taken_s) or "", index, result.size)
+            state = replace(state, taken_s=taken_s, last=last, is_restored=False)
+            log.info("saved and verified a scheduled snapshot: %s", location)
+        if result.damaged:
+            log.warning("these snapshots are damaged, delete them: %s", ", ".join(result.damaged))
+        if result.reason:
+            what = "Deleting old snapshots" if result.file else "The scheduled snapshot"
+            reason, remedy = f"{what} failed on {node}: {result.reason}.", f"{result.remedy}."
+            state = replace(state, failures=self._state.failures + 1, reason=reason, remedy=remedy)
+            log.error("%s %s", reason, remedy)
+        self._state = state
+        return bool(result.file)
+
+    async def _take(self, schedule: SnapshotSchedule, taken_s: float) -> tuple[int, JobResult]:
+        """Returns the Raft index of the snapshot, and the outcome."""
+        context, series = self._context, self._state.series
+        if self._state.is_restored:  # the operator may want to try another snapshot
+            schedule = replace(schedule, retain=0)
+        data_dir = str(context.config.data_dir or "")
+        try:
+            saving = self._snapshots.temporary_archive(
+                schedule.local_scratch_path, schedule.timeout_s
+            )
+            async with saving as (index, fd):
+                job = SnapshotJob(schedule, context.datacenter, series, taken_s, fd, data_dir)
+                return index, await run_job(job)
+        except (ProconsulError, OSError) as error:
+            remedy = (
+                "Check the quorum, and that `data_dir` and `snapshot_agent.snapshot.local_scratch_path` "
+                "(by default /tmp) are writable and have free space"
+            )
+            return 0, JobResult(reason=str(error) or "timed out", remedy=remedy)

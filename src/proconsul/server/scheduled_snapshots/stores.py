@@ -1,0 +1,152 @@
+"""The interface of the places that keep snapshots, and the one that is a directory. All calls block."""
+
+from __future__ import annotations
+
+import errno
+import hashlib
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import IO, Protocol
+
+from proconsul.domain.scheduled_snapshots import SnapshotName, SnapshotSchedule, parse_name
+from proconsul.raft.snapshots import make_directory, sync_directory
+from proconsul.runtime.disk_space import RESERVE_BYTES, usable_bytes
+from proconsul.util.errors import ProconsulError
+
+_UNVERIFIED = ".unverified"
+_CHUNK_BYTES = 1 << 20
+
+
+class StoreError(ProconsulError):
+    """A store has failed. `reason` and `remedy` have no credentials, and no full stop at the end."""
+
+    def __init__(self, reason: str, remedy: str) -> None:
+        super().__init__(f"{reason}. {remedy}")
+        self.reason, self.remedy = reason, remedy
+
+
+class SnapshotStore(Protocol):
+    """A directory, or a prefix in a bucket. Every method may raise `StoreError`."""
+
+    def sizes(self) -> dict[SnapshotName, int]:
+        """Returns the snapshots of all clusters, with their sizes in bytes. Other files are left out."""
+
+    def save(self, name: SnapshotName, archive: IO[bytes], sha256: str) -> None:
+        """Stores a file from its start, reads it back, and compares it with the digest (in hex)."""
+
+    def is_intact(self, name: SnapshotName) -> bool:
+        """Returns False if the snapshot was changed after it was saved."""
+
+    def delete(self, name: SnapshotName) -> None:
+        """Deletes a snapshot, if it still exists."""
+
+
+def open_store(schedule: SnapshotSchedule, data_dir: str = "") -> SnapshotStore:
+    """Returns the configured store. Raises `StoreError`."""
+    if schedule.s3 is None:
+        return DirectoryStore(Path(schedule.path), data_dir)
+    from proconsul.server.scheduled_snapshots.s3 import S3Store
+
+    return S3Store(schedule.s3)
+
+
+def sha256_of(source: IO[bytes]) -> str:
+    """Reads to the end, and returns the digest in hex."""
+    digest = hashlib.sha256()
+    while chunk := source.read(_CHUNK_BYTES):
+        digest.update(chunk)
+    return digest.hexdigest()
+
+
+def verify(stored: IO[bytes], sha256: str, location: str) -> None:
+    """Raises `StoreError` unless `stored` has this digest."""
+    if sha256_of(stored) != sha256:
+        raise StoreError(
+            f"{location} returned other bytes than were written",
+            "The storage damages data: repair it, or choose another one",
+        )
+
+
+class DirectoryStore:
+    """Implements `SnapshotStore`. A file gets its name only when it is durable and verified."""
+
+    def __init__(self, path: Path, data_dir: str = "") -> None:
+        """Snapshots never take the last space on the disk of `data_dir`."""
+        self._path, self._data_dir = path, data_dir
+
+    def sizes(self) -> dict[SnapshotName, int]:
+        found = {}
+        with self._errors("list"), os.scandir(self._path) as entries:
+            for entry in entries:
+                if (name := parse_name(entry.name)) and entry.is_file(follow_symlinks=False):
+                    with suppress(FileNotFoundError):  # retention may be running
+                        found[name] = entry.stat().st_size
+        return found
+
+    def save(self, name: SnapshotName, archive: IO[bytes], sha256: str) -> None:
+        unverified = self._path / (name.file + _UNVERIFIED)
+        with self._errors("write to"):
+            make_directory(self._path)
+            self._delete_interrupted(name)
+            self._require_space(archive.seek(0, os.SEEK_END))
+            archive.seek(0)
+            try:
+                fd = os.open(unverified, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+                with open(fd, "wb") as file:
+                    shutil.copyfileobj(archive, file)
+                    file.flush()
+                    os.fsync(fd)
+                    if hasattr(os, "posix_fadvise"):  # so that the disk is read, not the cache
+                        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
+                with unverified.open("rb") as stored:
+                    verify(stored, sha256, str(self._path))
+                unverified.replace(self._path / name.file)
+            finally:
+                with suppress(OSError):
+                    unverified.unlink()
+            sync_directory(self._path)
+
+    def is_intact(self, name: SnapshotName) -> bool:
+        try:
+            with (self._path / name.file).open("rb") as file:
+                return sha256_of(file).startswith(name.digest)
+        except OSError:
+            return False
+
+    def delete(self, name: SnapshotName) -> None:
+        with self._errors("delete in"):
+            (self._path / name.file).unlink(missing_ok=True)
+
+    def _delete_interrupted(self, name: SnapshotName) -> None:
+        for path in self._path.glob(f"*{_UNVERIFIED}"):
+            if (earlier := parse_name(path.stem)) and earlier.is_before(name):
+                with suppress(OSError):
+                    path.unlink()
+
+    def _require_space(self, size: int) -> None:
+        is_shared = self._data_dir and os.stat(self._data_dir).st_dev == self._path.stat().st_dev
+        if is_shared and size > usable_bytes(self._data_dir):
+            reason = f"The disk is nearly full, and {RESERVE_BYTES >> 20} MiB stay free for Raft"
+            raise OSError(errno.ENOSPC, reason)
+
+    @contextmanager
+    def _errors(self, action: str) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            reason = f"cannot {action} {self._path}: {error.strerror}"
+            raise StoreError(reason, self._remedy(error)) from None
+
+    def _remedy(self, error: OSError) -> str:
+        if error.errno in {errno.ENOSPC, errno.EDQUOT}:
+            return "Enlarge the disk, or delete old snapshots and lower `snapshot_agent.snapshot.retain`"
+        if error.errno in {errno.EROFS, errno.EACCES, errno.EPERM}:
+            return (
+                "Create the directory, with the agent's user as its owner. Under systemd, it must be "
+                f"outside /home and /root: add `ReadWritePaths={self._path}` with "
+                "`systemctl edit proconsul`, and restart the agent"
+            )
+        return "Check the disk, and `snapshot_agent.local_storage.path`"

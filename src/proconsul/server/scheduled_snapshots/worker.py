@@ -1,0 +1,81 @@
+"""The worker process: checks an archive, stores it, and then deletes old snapshots."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from typing import BinaryIO
+
+import msgspec
+from msgspec.structs import replace
+
+from proconsul.domain.scheduled_snapshots import DIGEST_CHARS, SnapshotName
+from proconsul.raft.snapshot_archive import ArchiveError, read_archive
+from proconsul.server.scheduled_snapshots.job import JobResult, SnapshotJob
+from proconsul.server.scheduled_snapshots.stores import (
+    SnapshotStore,
+    StoreError,
+    open_store,
+    sha256_of,
+)
+
+_DAMAGED_MAX = 10
+_ORPHAN_GRACE_S = 5
+
+
+def work(job: SnapshotJob, archive: BinaryIO) -> Iterator[JobResult]:
+    """Yields a result as soon as the snapshot is verified, and another one after retention."""
+    saved = JobResult()
+    try:
+        index = read_archive(archive, None).index
+        archive.seek(0)
+        sha256, size = sha256_of(archive), archive.tell()
+        taken = datetime.fromtimestamp(int(job.taken_s), UTC)
+        name = SnapshotName(taken, index, job.datacenter, job.series, sha256[:DIGEST_CHARS])
+        store = open_store(job.schedule, job.data_dir)
+        store.save(name, archive, sha256)
+        saved = JobResult(name.file, size)
+        yield saved
+        damaged = prune(store, name, job.schedule.retain)
+        yield replace(saved, damaged=tuple(old.file for old in damaged[:_DAMAGED_MAX]))
+    except StoreError as error:
+        yield replace(saved, reason=error.reason, remedy=error.remedy)
+    except (ArchiveError, OSError) as error:
+        yield replace(saved, reason=str(error), remedy="Check the disk of temporary files")
+
+
+def prune(store: SnapshotStore, newest: SnapshotName, retain: int) -> list[SnapshotName]:
+    """Deletes each snapshot of the series of `newest` that has `retain` intact ones after it.
+
+    0 deletes nothing. Snapshots after `newest` are ignored: they come from a new leader or a wrong clock.
+    Returns the damaged ones that remain. Raises `StoreError`.
+    """
+    if not retain:
+        return []
+    intact, damaged = 1, []
+    for name in sorted((name for name in store.sizes() if name.is_before(newest)), reverse=True):
+        if intact >= retain:
+            store.delete(name)
+        elif store.is_intact(name):
+            intact += 1
+        else:
+            damaged.append(name)
+    return damaged
+
+
+def main() -> None:
+    """Runs the job on standard input."""
+    job = msgspec.json.decode(sys.stdin.buffer.read(), type=SnapshotJob)
+    signal.alarm(int(job.schedule.timeout_s) + _ORPHAN_GRACE_S)  # in case the server is killed
+    with os.fdopen(job.archive_fd, "rb") as archive:
+        archive.seek(0)
+        for result in work(job, archive):
+            sys.stdout.buffer.write(b"\n" + msgspec.json.encode(result) + b"\n")
+            sys.stdout.buffer.flush()
+
+
+if __name__ == "__main__":
+    main()

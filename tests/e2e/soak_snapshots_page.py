@@ -1,0 +1,47 @@
+"""docs/snapshots.md, word for word: a schedule, a restore, and the loss of everything but a snapshot."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+from bare_machines import SLOW_S, install, packages, steps_of
+from typed_machines import some_machines, until_seen
+
+from proconsul.testing import peers
+
+__all__ = ["packages"]
+
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(800)]
+
+
+def test_a_datacenter_is_rebuilt_from_a_snapshot_alone(
+    tmp_path: Path, packages: Path
+) -> None:
+    peers.namespaces()
+    steps = steps_of("install.md") | steps_of("snapshots.md")
+    with some_machines(tmp_path, (1, 2, 3)) as machines:
+        install(machines, packages)
+        old, new, second = machines
+        old.types(f"hostname s1\n{steps['first']}", SLOW_S)
+        old.types("proconsul tls ca rotate && proconsul kv put kept yes", SLOW_S)
+        old.types(steps["directory"], SLOW_S)
+        until_seen(old, steps["status"], "ago")
+        old.types(f"SNAPSHOT={old.types(steps['list']).split()[-1]}; proconsul kv put kept no")
+        old.types(steps["restore"], SLOW_S)
+        assert old.types("proconsul kv get kept") == "yes"
+        old.types(f"cp $SNAPSHOT {tmp_path}/last.snap; systemctl stop proconsul", SLOW_S)
+
+        new.types(f"SNAPSHOT={tmp_path}/last.snap")
+        for flags, remedy in (("-node other", "(s1)"), ("-datacenter dc2", "-datacenter dc1")):
+            assert (
+                remedy in new.tries(f"proconsul setup {flags} -from-snapshot $SNAPSHOT", SLOW_S)[0]
+            )
+        new.types(steps["rebuild"], SLOW_S)
+        assert new.types("proconsul kv get kept") == "yes"
+        (line,) = re.findall(r"proconsul1_\S+", new.types(steps["invite_servers"]))
+        second.types(f"proconsul setup -node s2 -join {line}", SLOW_S)
+        new.types("proconsul tls ca rotate", SLOW_S)
+        until_seen(new, "dig @127.0.0.1 -p 8600 +short s1.node.consul", new.address)
+        until_seen(new, "proconsul operator raft list-peers", r"( true .*){2}")

@@ -1,0 +1,40 @@
+"""Looks at the scheduled snapshots of running agents."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from acl_support import call_json, cli
+from agent_support import OURS, AgentProcess, until
+
+
+def report(agent: AgentProcess) -> Any:
+    """Returns what the console shows."""
+    return until(lambda: call_json(agent, "GET", "/v1/internal/federation/servers")["Snapshots"])
+
+
+def next_good(agent: AgentProcess, after: Any = None) -> Any:
+    """Waits for a good snapshot with a higher index than `after`."""
+    index = after["Index"] if after else 0
+    return until(lambda: (last := report(agent)["Last"])["Index"] > index and last, step=0.2)
+
+
+def reload(agent: AgentProcess, **blocks: Any) -> None:
+    """Replaces blocks within `snapshot_agent`."""
+    agent.config["snapshot_agent"] = agent.config.get("snapshot_agent", {}) | blocks
+    (agent.path / "agent.json").write_text(json.dumps(agent.config))
+    call_json(agent, "PUT", "/v1/agent/reload")
+
+
+def snapshot(agent: AgentProcess, *args: str) -> str:
+    """Returns the output of a `snapshot` command that must succeed."""
+    status, out, err = cli(agent, OURS, "snapshot", *args)
+    assert status == 0, err
+    return out
+
+
+def listed(agent: AgentProcess) -> list[str]:
+    """Returns the locations of the snapshots in the agent's store, the newest last."""
+    rows = snapshot(agent, "list", "-format=json", f"-config-dir={agent.path}")
+    return [row["Location"] for row in json.loads(rows)]

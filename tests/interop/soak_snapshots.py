@@ -1,0 +1,107 @@
+"""Scheduled snapshots through elections, restarts, restores, a frozen store and full disks."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import time
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from acl_support import cli
+from agent_support import OURS, THEIRS, Agents, ready, until
+from quorum_support import Cluster, insist
+from s3_support import s3_server
+from snapshots_support import listed, next_good, reload, report, snapshot
+
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(600)]
+
+
+def test_the_schedule_survives_elections_restarts_and_restores(tmp_path: Path) -> None:
+    settings = {"local_storage": {"path": str(tmp_path / "shared")}, "snapshot": {"retain": 1}}
+    with closing(Agents(tmp_path)) as agents:
+        cluster = Cluster(agents, "ooo", snapshot_agent=settings)
+        cluster.settled()
+        client = ready(agents.client(OURS, "client", *cluster.servers))
+        first = next_good(client)
+        snapshot(client, "restore", first["Location"])
+        second = next_good(client, first)
+        time.sleep(2)
+        for victims in ([cluster.leader()], cluster.servers):
+            for server in victims:
+                server.stop()
+            for server in victims:
+                server.start()
+            cluster.settled()
+            time.sleep(6)
+            assert next_good(client) == second
+            assert listed(victims[0]) == [first["Location"], second["Location"]]
+        for server in cluster.servers:
+            reload(server, snapshot={"retain": 1, "interval": "2s"})
+        until(lambda: not Path(first["Location"]).exists())
+
+
+def test_a_server_of_consul_stays_in_the_quorum_and_reads_the_files(tmp_path: Path) -> None:
+    with closing(Agents(tmp_path)) as agents:
+        cluster = Cluster(agents, "too", snapshot_agent={"snapshot": {"interval": "3s"}})
+        cluster.led_by(ours=True)
+        theirs, ours, _ = cluster.servers
+        last = next_good(ours, next_good(ours))
+        assert "while s0 leads" in cli(ours, OURS, "snapshot", "status")[2]
+        assert theirs.cli(THEIRS, "snapshot", "restore", last["Location"])[0] == 0
+        insist(theirs, "/v1/kv/after", "1")
+        until(lambda: theirs.get("/v1/kv/after?stale"))
+
+
+def test_a_frozen_store_delays_neither_writes_nor_a_stop(tmp_path: Path) -> None:
+    with closing(Agents(tmp_path)) as agents, s3_server(tmp_path / "s3") as s3:
+        settings = {"aws_storage": s3.settings, "snapshot": {"interval": "2s", "timeout": "15s"}}
+        server = ready(agents.server(OURS, "s", snapshot_agent=settings))
+        for number in range(60):
+            server.put(f"/v1/kv/{number}", os.urandom(500_000))
+        until(lambda: report(server)["Last"]["SizeBytes"] > 30e6, step=1)
+        s3.process.send_signal(signal.SIGSTOP)
+        until(lambda: "did not finish within 15s" in report(server)["Reason"], step=1)
+        assert server.put("/v1/kv/a", "1")
+        s3.process.send_signal(signal.SIGCONT)
+        until(lambda: not report(server)["Failures"], step=1)
+        s3.process.send_signal(signal.SIGSTOP)
+        time.sleep(8)
+        began = time.monotonic()
+        server.stop(signal.SIGTERM)
+        assert time.monotonic() - began < 8
+        assert "Traceback" not in server.log()
+
+
+@pytest.mark.netns
+@pytest.mark.parametrize("full", ["store", "scratch", "data"])
+def test_a_full_disk_is_reported_until_it_has_space(tmp_path: Path, full: str) -> None:
+    store, scratch, data = (str(tmp_path / name) for name in ("store", "scratch", "data"))
+    for directory in (store, scratch, data):
+        os.mkdir(directory)
+    settings = {
+        "local_storage": {"path": store},
+        "snapshot": {"interval": "2s", "local_scratch_path": scratch},
+    }
+    filler = tmp_path / full / "filler"
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=24M", "tmpfs", filler.parent], check=True)
+    try:
+        with closing(Agents(tmp_path)) as agents:
+            server = ready(agents.server(OURS, "s", data_dir=data, snapshot_agent=settings))
+            first = next_good(server)
+
+            def fails() -> bool:
+                with pytest.raises(OSError, match="No space"), filler.open("ab") as file:
+                    file.write(bytes(25 << 20))
+                return "No space" in report(server)["Reason"]
+
+            until(fails, step=0.5)
+            print(report(server))
+            assert Path(first["Location"]).exists()
+            filler.unlink()
+            until(lambda: not report(server)["Failures"], step=0.5)
+            assert "Traceback" not in server.log()
+    finally:
+        subprocess.run(["umount", "--lazy", filler.parent], check=True)

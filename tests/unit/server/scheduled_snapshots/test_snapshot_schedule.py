@@ -1,0 +1,91 @@
+"""The settings of scheduled snapshots, when one is due, and the advice about them."""
+
+from __future__ import annotations
+
+import pytest
+
+from proconsul.app.debug_config import debug_config
+from proconsul.cli.main import main
+from proconsul.config.errors import SettingError
+from proconsul.config.load import Loaded, load_config
+from proconsul.diagnostics.probes.advice import advise
+from proconsul.diagnostics.probes.findings import State
+from proconsul.diagnostics.probes.server_rows import Overview, ServerRow
+from proconsul.domain.scheduled_snapshots import SnapshotSchedule
+from proconsul.federation.reports import SavedSnapshot, SnapshotsReport
+from proconsul.server.scheduled_snapshots.schedule import ScheduleState
+
+
+def load(block: str, role: str = "-server") -> Loaded:
+    return load_config(
+        [role, "-bind=127.0.0.1", "-data-dir=/d", f"-hcl=snapshot_agent {{{block}}}"]
+    )
+
+
+def test_an_empty_block_keeps_30_hourly_snapshots_in_the_data_directory() -> None:
+    assert load("").config.snapshot_agent == SnapshotSchedule(True, 3600, 30, path="/d/snapshots")
+
+
+def test_settings_without_an_effect_are_named() -> None:
+    assert "no effect on a client" in str(load("", "-server=false").warnings)
+    assert "snapshot_agent.http_addr" in str(load('http_addr = "a"').warnings)
+
+
+def test_credentials_are_not_shown() -> None:
+    keys = 'access_key_id="SECRET" secret_access_key="SECRET" session_token="SECRET"'
+    loaded = load(f'token="SECRET" aws_storage {{ s3_bucket="b" {keys} }}')
+    assert loaded.config.snapshot_agent.location == "s3://b/consul-snapshot"
+    assert "SECRET" not in f"{loaded} {debug_config(loaded.config)}"
+
+
+@pytest.mark.parametrize(
+    ("block", "key"),
+    [
+        ('snapshot { interval="0" }', "interval"),
+        ("snapshot { retain=-1 }", "retain"),
+        ('local_storage { path="s3://b" }', "path"),
+        ('local_storage { path="raft/snapshots" }', "path"),
+        ('local_storage { path="/b" } aws_storage { s3_bucket="b" }', "path"),
+        ('aws_storage { s3_region="r" }', "s3_bucket"),
+        ('aws_storage { s3_bucket="s3://b" }', "s3_bucket"),
+        ('aws_storage { s3_bucket="b" s3_endpoint="https://a:SECRET@h" }', "s3_endpoint"),
+        ('aws_storage { s3_bucket="b" secret_access_key="SECRET" }', "access_key_id"),
+        ('aws_storage { s3_bucket="b" s3_kms_key="k" }', "s3_kms_key"),
+        ('aws_storage { s3_bucket="b" role_arn="r" }', "role_arn"),
+        ('azure_blob_storage { account_key="SECRET" }', "azure_blob_storage"),
+    ],
+)
+def test_a_wrong_setting_is_refused_with_a_remedy(block: str, key: str) -> None:
+    with pytest.raises(SettingError) as caught:
+        load(block)
+    assert caught.value.key.endswith(key)
+    assert caught.value.remedy
+    assert "SECRET" not in str(caught.value)
+
+
+def test_the_command_of_consuls_snapshot_agent_names_the_setting(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    assert main(["snapshot", "agent", "-interval=1h"]) == 1
+    assert "snapshot_agent {" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("age_s", "path", "due_in_s"),
+    [(600, "/b", 3000), (9000, "/b", 0), (-5, "/b", 3605), (-9000, "/b", 0), (600, "/new", 0)],
+)
+def test_one_is_due_after_the_interval_a_jump_of_the_clock_or_a_move(
+    age_s: int, path: str, due_in_s: int
+) -> None:
+    state = ScheduleState(taken_s=1e9, last=SavedSnapshot("/b/file", "s1", "", 1, 1))
+    assert state.due_in_s(SnapshotSchedule(path=path), 1e9 + age_s) == due_in_s
+
+
+def test_a_leader_without_a_schedule_is_named() -> None:
+    leader = ServerRow("s1", "", "", True, True, State.WORKS, "Consul 1.16.4")
+    old = SnapshotsReport("/b", 3600, 30, age_seconds=8000)
+    overview = Overview("dc1", leader="s1", voters=3, servers=[leader], snapshots=old)
+    assert [item.cause for item in advise(overview)] == [
+        "snapshots-overdue",
+        "snapshots-unscheduled",
+    ]
