@@ -168,9 +168,9 @@ def _diagnose(error: Exception) -> tuple[str, str]:
     """Returns the reason, which may contain credentials, and the remedy."""
     if isinstance(error, exceptions.ClientError):
         details = error.response.get("Error", {})
-        code = str(details.get("Code"))
+        code = str(details.get("Code") or error.response["ResponseMetadata"]["HTTPStatusCode"])
         other = "Check the store's log and free space, and `snapshot_agent.aws_storage`"
-        return f"{code}: {details.get('Message')}", _REMEDIES.get(code, other)
+        return f"{code}: {details.get('Message') or 'no message'}", _REMEDIES.get(code, other)
     reason = re.sub(r'(://[^/\s"]+)[^\s"]*', r"\1", str(error))  # the host is enough
     if "Credential" in type(error).__name__:
         return reason, _KEYS

@@ -138,7 +138,8 @@ def echoing_store(status: int) -> Iterator[tuple[int, list[tuple[str, str]]]]:
             self.send_response(status)
             self.send_header("Connection", "close")
             self.end_headers()
-            self.wfile.write(f"<Echo><Message>{echo}</Message></Echo>".encode())
+            body = "other" if status == 200 else f"<Error><Message>{echo}</Message></Error>"
+            self.wfile.write(body.encode())
 
         do_PUT = do_DELETE = do_GET
 
