@@ -16,6 +16,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from proconsul.testing import peers
 from proconsul.testing.certs import TestAuthority
+from proconsul.testing.ports import free_port
 
 BUCKET, KEY_ID, SECRET = "backups", "KEYOFTHETESTS", "secret/of+the-tests"
 
@@ -40,11 +41,15 @@ def s3_server(path: Path) -> Iterator[S3Server]:
     keys = [{"accessKey": KEY_ID, "secretKey": SECRET}]
     identity = {"name": "tests", "credentials": keys, "actions": ["Admin", "Read", "Write", "List"]}
     (path / "s3.json").write_text(json.dumps({"identities": [identity]}))
+    (path / "master.toml").write_text("[master.volume_growth]\ncopy_1 = 1\n")
+    # It names sockets in /tmp after these ports, so they must differ between instances.
+    ports = {part: free_port() for part in ("master", "volume", "filer", "s3")}
     command = [
         program, "server", "-dir=.", f"-ip={host}", f"-ip.bind={host}", "-master.peers=none",
         "-master.volumeSizeLimitMB=256", "-volume.max=30", "-volume.minFreeSpace=0",
         "-filer.localSocket=filer.sock", "-s3", "-s3.localSocket=s3.sock", "-s3.config=s3.json",
         "-s3.port.https=8334", f"-s3.cert.file={files.certificate}", f"-s3.key.file={files.key}",
+        *(f"-{part}.port.grpc={port}" for part, port in ports.items()),
     ]  # fmt: skip
     client = botocore.session.get_session().create_client(
         "s3", endpoint_url=f"http://{host}:8333", aws_access_key_id=KEY_ID,
@@ -72,3 +77,5 @@ def s3_server(path: Path) -> Iterator[S3Server]:
             yield S3Server(process, client, settings)
         finally:
             process.kill()
+            for part, port in ports.items():
+                Path(f"/tmp/seaweedfs-{part}-grpc-{port}.sock").unlink(missing_ok=True)
