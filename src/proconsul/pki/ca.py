@@ -16,6 +16,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from proconsul.domain.spiffe import SigningId
 from proconsul.pki.certificates import (
+    CertificateError,
     PrivateKey,
     PublicKey,
     SigningRequestError,
@@ -244,6 +245,11 @@ def _builder_for_issuer(
     now: datetime,
     valid: timedelta,
 ) -> x509.CertificateBuilder:
+    if issuer.not_valid_after_utc <= now:
+        raise CertificateError(
+            f"the CA's certificate has expired on {issuer.not_valid_after_utc:%F}: "
+            "`proconsul certificates` says how to replace it"
+        )
     not_before = now - BACKDATE
     not_after = min(not_before + valid, issuer.not_valid_after_utc)
     return (

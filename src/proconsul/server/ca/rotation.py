@@ -123,7 +123,11 @@ async def _cross_sign(
     authority: CertificateAuthority, old: ca.CAConfiguration, root: ca.CARoot, is_forced: bool
 ) -> str:
     """Returns the new root, signed by the active one; empty if the rotation may do without."""
+    from proconsul.pki.certificates import facts_of
+
     before, problem = authority.provider(old), NO_CROSS_SIGNING
+    if facts_of(authority.active_root().root_cert).not_after <= before.now():
+        return ""  # an expired root cannot sign, and nobody trusts it any more
     if before.state is None and authority.previous_signer():
         return ""  # a new primary that never had the active root's key
     if not before.config.disable_cross_signing:

@@ -6,10 +6,11 @@ What it signs is evaluated by OpenSSL, with the clock of today: the state's cloc
 from __future__ import annotations
 
 import asyncio
+import time
 from types import SimpleNamespace
 
 import pytest
-from authority_support import Datacenter, accepted, made_primary, made_secondary, run
+from authority_support import CLUSTER, Datacenter, accepted, made_primary, made_secondary, run
 from msgspec.structs import replace
 
 from proconsul.domain import connect as ca
@@ -170,5 +171,23 @@ def test_until_the_primary_has_signed_the_old_key_goes_on() -> None:
         following.cancel()
         leaf, key = await secondary.leaf()
         assert accepted(leaf, key, primary.ca.active_root().root_cert)
+
+    run(test())
+
+
+def test_a_root_that_has_expired_is_replaced_in_all_datacenters() -> None:
+    async def test() -> None:
+        primary = Datacenter("dc1", ClusterID=CLUSTER)
+        primary.now_ns = time.time_ns() - 11 * 365 * 86400 * 10**9
+        await primary.ca.initialize_primary()
+        secondary = await made_secondary(primary)
+        primary.now_ns = secondary.now_ns = time.time_ns()
+        with pytest.raises(ProconsulError, match="certificate has expired"):
+            await primary.leaf()
+        await primary.rotate()
+        follower, root = secondary.secondary_of(primary), primary.ca.active_root()
+        await follower.adopt(await primary.roots(DCSpecificRequest()), distributed=root.id)
+        for datacenter in (primary, secondary):
+            assert accepted(*await datacenter.leaf(), root.root_cert)
 
     run(test())
