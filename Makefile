@@ -115,7 +115,7 @@ format: setup
 
 .PHONY: docs
 docs: setup
-	$(BIN)/python -m mkdocs build
+	NO_MKDOCS_2_WARNING=1 $(BIN)/python -m mkdocs build
 	@echo "Open build/site/index.html in a browser"
 
 screenshots: setup peers

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 import subprocess
 import sys
@@ -17,6 +18,7 @@ from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 _DEV = [sys.executable, "-m", "proconsul.cli.main", "dev"]
+_README = (Path(__file__).parents[2] / "README.md").read_text(encoding="utf-8")
 
 
 def _namespaces_of(pid: int) -> list[str]:
@@ -47,6 +49,9 @@ def test_once_over_loopback_needs_no_root_and_proves_at_socket_level(tmp_path: P
     assert "0 directly to servers of others" in done.stdout
     assert "web -> sidecar -> dc1-g1 -> dc2-g1 -> sidecar -> api-in-dc2" in done.stdout
     assert "api-in-dc1 answers" in done.stdout
+    shown = re.findall(r"(?m)^ +[\d.]+ s  (.+)", _README)
+    assert shown
+    assert [line for line in shown if line not in done.stdout] == []
     assert not _agents_in(tmp_path)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,7 +16,7 @@ from agent_support import OURS, THEIRS, Agents, needs_consul, until
 from authority_support import Datacenter, accepted, made_primary, made_secondary, run
 from login_support import may_register
 from msgspec.structs import replace
-from vault_support import Vault
+from vault_support import GUIDE, Vault
 
 from proconsul.domain.connect import CAConfiguration
 from proconsul.domain.options import DCSpecificRequest
@@ -27,12 +28,7 @@ from proconsul.testing.ports import free_port
 
 pytestmark = [*needs_consul, pytest.mark.timeout(300)]
 
-STORAGE_RULES = """
-key_prefix "vault/" { policy = "write" }
-service "vault" { policy = "write" }
-agent_prefix "" { policy = "read" }
-session_prefix "" { policy = "write" }
-"""
+(STORAGE_RULES,) = re.findall(r"```hcl\n(key_prefix[^`]*)", GUIDE.read_text(encoding="utf-8"))
 
 
 @pytest.fixture(scope="module")
