@@ -16,9 +16,7 @@ __all__ = ["packages"]
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(800)]
 
 
-def test_a_datacenter_is_rebuilt_from_a_snapshot_alone(
-    tmp_path: Path, packages: Path
-) -> None:
+def test_a_datacenter_is_rebuilt_from_a_snapshot_alone(tmp_path: Path, packages: Path) -> None:
     peers.namespaces()
     steps = steps_of("install.md") | steps_of("snapshots.md")
     with some_machines(tmp_path, (1, 2, 3)) as machines:

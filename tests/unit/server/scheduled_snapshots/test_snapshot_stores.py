@@ -138,7 +138,7 @@ def echoing_store(status: int) -> Iterator[tuple[int, list[tuple[str, str]]]]:
             self.send_response(status)
             self.send_header("Connection", "close")
             self.end_headers()
-            body = "other" if status == 200 else f"<Error><Message>{echo}</Message></Error>"
+            body = "<Other/>" if status == 200 else f"<Error><Message>{echo}</Message></Error>"
             self.wfile.write(body.encode())
 
         do_PUT = do_DELETE = do_GET
