@@ -22,6 +22,7 @@ help:
 	@echo "make hold           hostile requests, and how long other clients wait meanwhile"
 	@echo "make bench          speed and memory beside real Consul; CONSUL=path adds a later one"
 	@echo "make docs           the searchable documentation, into build/site"
+	@echo "make references     rewrites docs/reference from the code"
 	@echo "make screenshots    pictures of the console, into build/screenshots and docs/console"
 	@echo "make lint lock peers format clean"
 
@@ -117,6 +118,10 @@ format: setup
 docs: setup
 	NO_MKDOCS_2_WARNING=1 $(BIN)/python -m mkdocs build
 	@echo "Open build/site/index.html in a browser"
+
+.PHONY: references
+references: setup
+	$(BIN)/python -m scripts.references
 
 screenshots: setup peers
 	$(BIN)/python tests/e2e/console_screenshots.py

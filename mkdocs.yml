@@ -91,7 +91,23 @@ nav:
           - pytest: testing.md
   - Reference:
       - The agent:
+          - Settings: reference/settings.md
+          - Commands: reference/commands.md
+          - Services and checks: reference/services.md
+          - Config entries: reference/config-entries.md
+          - ACL rules: reference/acl-rules.md
+          - Metrics: reference/metrics.md
           - Ports, files and limits: reference.md
+      - HTTP API:
+          - Conventions and all routes: reference/http-api.md
+          - ACLs: reference/http-acl.md
+          - Agent: reference/http-agent.md
+          - Catalog and health: reference/http-catalog.md
+          - Federation: reference/http-federation.md
+          - Keys and sessions: reference/http-kv.md
+          - Service mesh: reference/http-mesh.md
+          - Operators: reference/http-operator.md
+          - Overviews: reference/http-overviews.md
       - Diagnostics:
           - Matrix and path test: federation-api.md
           - Queries about all datacenters: all-datacenters.md

@@ -79,7 +79,6 @@ def _plan(params: Mapping[str, Any]) -> Plan:
     if "handler" in rest:
         log.warning(
             "The 'handler' field in watches has been deprecated and replaced with the 'args' field."
-            " See https://www.consul.io/docs/agent/watches.html"
         )
         if not isinstance(rest["handler"], str):
             raise WatchError("Watch handler must be a string")

@@ -246,10 +246,16 @@ def _dispatch(args: list[str]) -> int:
     return 127
 
 
-def _run(name: str, args: list[str]) -> int:
+def load_command(name: str) -> Command:
+    """Imports the command that has this key in `COMMANDS`."""
     module_name, _, attribute = COMMANDS[name][0].partition(":")
     target = getattr(import_module(module_name, "proconsul.cli"), attribute)
     command: Command = target if isinstance(target, Command) else target()
+    return command
+
+
+def _run(name: str, args: list[str]) -> int:
+    command = load_command(name)
     from proconsul.config.goflags import FlagError, parse
 
     if any(a in _HELP for a in _before_terminator(args)):

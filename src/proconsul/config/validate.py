@@ -147,16 +147,16 @@ class _Rules:
         )  # fmt: skip
         if not c.server or c.dev_mode:
             return
-        link = "See https://www.consul.io/docs/internals/consensus.html#deployment-table"
+        remedy = "Use 3 or 5 servers"
         if expect == 2:
             self.warn(
                 "bootstrap_expect = 2: A cluster with 2 servers will provide no failure tolerance."
-                f" {link}"
+                f" {remedy}"
             )
         elif expect > 2 and expect % 2 == 0:
             self.warn(
                 "bootstrap_expect is even number: A cluster with an even number of servers does"
-                f" not achieve optimum fault tolerance. {link}"
+                f" not achieve optimum fault tolerance. {remedy}"
             )
         if c.bootstrap:
             self.warn("bootstrap = true: do not enable unless necessary")
@@ -262,9 +262,7 @@ class _Rules:
         if c.checks.enable_script_checks and not c.acl.enabled and not c.http.allow_write_http_from:
             self.warn(
                 "using enable-script-checks without ACLs and without allow_write_http_from is"
-                " DANGEROUS, use enable-local-script-checks instead, see"
-                " https://www.hashicorp.com/blog/"
-                "protecting-consul-from-rce-risk-in-specific-configurations/"
+                " DANGEROUS, use enable-local-script-checks instead"
             )
 
     def cache(self) -> None:

@@ -4,21 +4,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
-from fnmatch import fnmatch
 from pathlib import Path
 from typing import Any
 
 import pytest
 from code_values import value_at
 
-from proconsul.config import support
 from proconsul.config.defaults import default_source
-from proconsul.config.schema import FIXED
 from proconsul.config.schema import ROOT as SETTINGS
 
 ROOT = Path(__file__).resolve().parents[3]
 PAGE = (ROOT / "docs/reference.md").read_text(encoding="utf-8")
-CODE = re.compile(r"`([^`]+)`")
 KIB, MIB = 1024, 1024 * 1024
 LIMITS = [
     # beginning of a row; words in it; where in proconsul; value there
@@ -127,18 +123,6 @@ LIMITS = [
 ]
 
 
-def _listed(marker: str) -> set[str]:
-    """The settings in the paragraph behind a comment."""
-    return set(
-        CODE.findall(PAGE.partition(f"<!-- settings: {marker} -->\n")[2].partition("\n\n")[0])
-    )
-
-
-def test_settings_that_are_refused_or_without_effect_are_listed() -> None:
-    assert _listed("refused") == support.UNSUPPORTED.keys()
-    assert _listed("without effect") == support.WITHOUT_EFFECT.keys() - FIXED.keys()
-
-
 def _names(section: Mapping[str, Any], prefix: str = "") -> Iterator[str]:
     for name, kind in section.items():
         yield prefix + name
@@ -149,7 +133,7 @@ def _names(section: Mapping[str, Any], prefix: str = "") -> Iterator[str]:
 def test_settings_that_are_named_exist() -> None:
     settings = set(_names(SETTINGS))
     sections = "|".join(name for name, kind in SETTINGS.items() if isinstance(kind, dict))
-    named = set(re.findall(rf"`((?:{sections})\.[\w.]+)", PAGE.partition("<!-- metrics -->")[0]))
+    named = set(re.findall(rf"`((?:{sections})\.[\w.]+)", PAGE))
     assert len(named) > 20
     assert named - settings == {"connect.ca"}  # a subsystem of the log
 
@@ -166,38 +150,3 @@ def test_limits_are_those_of_the_code(row: str, words: str, where: str, value: f
     rows = re.findall(rf"(?m)^\| {re.escape(row)}.*$", PAGE.partition("\n## Limits\n")[2])
     assert any(words in found for found in rows)
     assert value_at(where) == value
-
-
-def _documented() -> set[str]:
-    """Metrics in the first column of the tables, as patterns."""
-    tables = PAGE.partition("<!-- metrics -->")[2].partition("\nThese metrics of Consul")[0]
-    cells = re.findall(r"(?m)^\| (.+?) \| [CGS]? ?\|", tables)
-    names = (name for cell in cells for name in CODE.findall(re.sub(r"\(.*?\)", "", cell)))
-    return {re.sub(r"<\w+>", "*", name) for name in names}
-
-
-def _measured() -> set[str]:
-    """Metrics that the code names, as patterns."""
-    tags_of_envoy = ROOT / "src/proconsul/cli/envoy/settings.py"
-    paths = set((ROOT / "src/proconsul").rglob("*.py")) - {tags_of_envoy}
-    code = "\n".join(path.read_text() for path in paths)
-    names = re.findall(r'"consul\.([\w.-]+(?:\{[^"]*?\}[\w.-]*)*)"', code)
-    found = {re.sub(r"\{.*?\}(?=\.|$)", "*", name) for name in names}
-    return found - {"log"} | {
-        "http.*.*"
-    }  # a file's name; and one that is put together from a route
-
-
-def _fit(name: str, other: str) -> bool:
-    """Whether one is a pattern of the other. The code sometimes adds the end of a name later."""
-    return fnmatch(name, other) or fnmatch(other, name) or name.startswith(f"{other}.")
-
-
-def test_every_metric_is_explained() -> None:
-    documented, measured = _documented(), _measured()
-    assert {
-        name for name in measured if not any(_fit(known, name) for known in documented)
-    } == set()
-    assert {
-        name for name in documented if not any(_fit(name, known) for known in measured)
-    } == set()

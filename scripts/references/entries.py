@@ -1,0 +1,44 @@
+"""The pages of config entries, and of the definitions of services and checks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from scripts.references import markdown as md
+from scripts.references.structs import FieldTables
+
+from proconsul.domain.config_entries.kinds import ENTRY_TYPES
+from proconsul.domain.definitions import CheckDefinition, CheckType, ServiceBody
+from proconsul.util import unsupported
+
+KINDS_FILE = "domain/reference/kinds.toml"
+
+
+def render_kinds() -> Iterator[str]:
+    """Yields the blocks of the page of config entries."""
+    kinds, tables = md.read(KINDS_FILE), FieldTables()
+    md.require_described(ENTRY_TYPES, kinds, KINDS_FILE)
+    rows = (
+        (f"[`{name}`](#{name})", md.permissions(kind["read"]), md.permissions(kind["write"]))
+        for name, kind in kinds.items()
+    )
+    yield md.table(("Kind", "Permissions to read", "Permissions to write"), rows)
+    for name, kind in kinds.items():
+        yield f"## {name}"
+        yield kind["purpose"]
+        yield md.fenced("hcl", kind["example"])
+        yield from tables.render(ENTRY_TYPES[name], f"{name}: ")
+    yield "## Unsupported kinds"
+    refused = ((md.code(name), reason) for name, reason in unsupported.KINDS.items())
+    yield md.table(("Kind", "Reason"), refused)
+
+
+def render_services() -> Iterator[str]:
+    """Yields the blocks of the page of services and checks."""
+    tables = FieldTables(file_keys=True)
+    tables.anchors[CheckType] = "#check"
+    yield "## Service"
+    yield from tables.render(ServiceBody, "service.")
+    yield "## Check"
+    yield "Set one of `http`, `tcp`, `udp`, `grpc`, `h2ping`, `args` and `ttl`, or an alias."
+    yield from tables.render(CheckDefinition, "check.")

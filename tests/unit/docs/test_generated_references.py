@@ -1,0 +1,114 @@
+"""The pages in docs/reference are complete and current. test_documented_api.py tries them on agents."""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+
+import pytest
+from scripts.references import routes, settings
+from scripts.references.markdown import SOURCE, DescriptionError, read
+from scripts.references.pages import FOLDER, pages
+from scripts.references.structs import FieldTables
+
+from proconsul.app.watches import parse_plans
+from proconsul.config import support
+from proconsul.config.load import load_config
+from proconsul.domain import ca_config, watches
+from proconsul.domain.acl.rules import Resource
+from proconsul.domain.config_entries.kinds import MeshConfigEntry
+
+NOT_VARIED = ("auto_config",)
+"""The generator finds no valid change of these, so the page says that a reload does not apply them."""
+
+
+def page(name: str) -> str:
+    return (FOLDER / f"{name}.md").read_text(encoding="utf-8")
+
+
+def in_source(pattern: str, *globs: str) -> set[str]:
+    paths = (path for glob in globs for path in SOURCE.glob(glob))
+    return {found for path in paths for found in re.findall(pattern, path.read_text())}
+
+
+def test_everything_is_described_and_the_pages_are_current() -> None:
+    stale = [path.name for path, content in pages().items() if page(path.stem) != content]
+    assert not stale, "run `make references`"
+
+
+def test_a_new_setting_needs_a_description(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(settings.TYPES, "ports.gopher", "int")
+    with pytest.raises(DescriptionError, match=r"settings\.toml: describe ports\.gopher"):
+        settings.settings()
+
+
+def test_a_new_field_needs_a_description() -> None:
+    class Colourful(MeshConfigEntry, frozen=True):
+        colour: str = ""
+
+    with pytest.raises(DescriptionError, match=r"\[Colourful\]: describe colour"):
+        list(FieldTables().render(Colourful, ""))
+
+
+def test_a_new_route_needs_a_description(monkeypatch: pytest.MonkeyPatch) -> None:
+    table = routes.routes()
+    monkeypatch.setattr(routes, "routes", lambda: table | {"/v1/new": table["/v1/txn"]})
+    with pytest.raises(DescriptionError, match="describe PUT /v1/new"):
+        routes.areas.__wrapped__()
+
+
+def test_writing_a_documented_default_changes_nothing() -> None:
+    changing = [
+        setting.key
+        for setting in settings.settings()
+        if setting.default.startswith("`")
+        and setting.key != "bind_addr"  # `build` sets it
+        and settings.build(setting.key, json.loads(setting.default.strip("`"))) != settings.build(setting.key)
+    ]
+    assert changing == []
+
+
+def test_settings_have_an_effect_unless_the_page_denies_it() -> None:
+    described = {setting.key for setting in settings.settings()}
+    ignored = settings.matching([*read(settings.FILE)["ignored"], *support.WITHOUT_EFFECT])
+    idle = {key for key in described if not any(settings.effect(key))}
+    assert idle - set(settings.matching(NOT_VARIED)) == set()
+    effective = {key for key in set(ignored) - described if any(settings.effect(key))}
+    assert effective == {"tls_prefer_server_cipher_suites"}  # only /v1/agent/self shows it
+
+
+def test_the_examples_of_configuration_files_are_valid(tmp_path: Path) -> None:
+    examples = re.findall(r"(?s)```hcl\n(.*?)```", page("settings") + page("services"))
+    (tmp_path / "agent.hcl").write_text("".join(examples))
+    config, _ = load_config([f"-config-dir={tmp_path}"], to_run_here=False)
+    assert len(config.service_definitions) == len(parse_plans(config.watches, has_http=True)) == 1
+
+
+def test_every_query_parameter_that_a_handler_reads_is_documented() -> None:
+    used = in_source(
+        r'req\.(?:first|has|uint64|params\.get)\("([\w-]+)"', "interfaces/http/**/*.py"
+    )
+    api = "".join(page(path.stem) for path in FOLDER.glob("http-*.md"))
+    assert used - set(re.findall(r"`\??([\w-]+)[`=]", api)) == {"dry-run", "seperator"}
+
+
+def test_every_key_of_a_proxys_config_is_documented() -> None:
+    folders = ("envoy/*.py", "agent/proxies/*.py", "cli/envoy/*.py", "cli/builtin_proxy/*.py")
+    used = in_source(r'\.(?:texts?|number|flag|seconds|block)\("(\w+)"', *folders)
+    used |= in_source(r'"(envoy_(?:gateway_\w+|\w+_(?:json|url|tpl)))"', *folders)
+    assert used - set(re.findall(r"`(\w+)`", page("services"))) == set()
+
+
+def test_the_settings_of_the_ca_are_documented_with_their_defaults() -> None:
+    rows = dict(re.findall(r"(?m)^\| `([A-Z]\w+)` \| \w+ \| (\S+) \|", page("settings")))
+    assert rows.keys() == in_source(r'get\("(\w+)"\)', "domain/ca_config.py")
+    defaults = {key: json.loads(cell.strip("`")) for key, cell in rows.items() if "`" in cell}
+    assert ca_config.parse(defaults) == ca_config.parse({})
+
+
+def test_all_watches_and_acl_resources_are_documented() -> None:
+    section = page("settings").partition("\n## Watches\n")[2]
+    missing = {kind for kind in watches._MAKERS if f"`{kind}`" not in section}
+    assert missing == {"connect_roots", "connect_leaf"}  # only the command has them
+    assert all(f"`{resource.name.lower()}_prefix`" in page("acl-rules") for resource in Resource)
