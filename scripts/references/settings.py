@@ -14,7 +14,6 @@ from scripts.references import markdown as md
 from proconsul.config import support
 from proconsul.config.agent_flags import _KEYS as FLAGS
 from proconsul.config.build import Builder
-from proconsul.config.decode import decode
 from proconsul.config.defaults import default_source
 from proconsul.config.merge import merge
 from proconsul.config.model import AgentConfig

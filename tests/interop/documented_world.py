@@ -90,7 +90,9 @@ class DocumentedWorld:
                 "enable_host_metrics": True,
             },
         }
-        self.server = agents.make(OURS, "server1", server=True, bootstrap=True, performance=STEADY, **config)
+        self.server = agents.make(
+            OURS, "server1", server=True, bootstrap=True, performance=STEADY, **config
+        )
         self.client = agents.make(OURS, "app1", retry_join=[self.server.address], **config)
         name = AgentName("dc1", "server1", True, (self.server.address,))
         tls_files.create_first(self.server.path / "data", name=name)
@@ -114,7 +116,12 @@ class DocumentedWorld:
             WEB_2 | {"ID": "web-1"},
             {"Name": "web-proxy", "Kind": "connect-proxy", "Port": 21000, "Proxy": proxy},
             {"Name": "ingress", "Kind": "ingress-gateway", "Port": 8080},
-            {"Name": "mesh-gateway", "Kind": "mesh-gateway", "Port": 8443, "Meta": {"consul-wan-federation": "1"}},
+            {
+                "Name": "mesh-gateway",
+                "Kind": "mesh-gateway",
+                "Port": 8443,
+                "Meta": {"consul-wan-federation": "1"},
+            },
         ):
             self.admin("PUT agent/service/register", service)
         self.admin("PUT config", {"Kind": "proxy-defaults", "Config": {"protocol": "http"}})
@@ -184,7 +191,7 @@ class DocumentedWorld:
             if operation.method != "POST":
                 self.run("POST /v1/query")
         elif "/remove/" in path and operation.method != "DELETE":
-            self.admin("PUT operator/federation/invitation", {"Datacenter": "dc2"})
+            until(lambda: self.admin("PUT operator/federation/invitation", {"Datacenter": "dc2"}))
         elif re.match("/v1/acl/(auth-method|binding-rule|log)", path):
             self.run("PUT /v1/acl/auth-method")
             self.run("PUT /v1/acl/binding-rule")
@@ -198,7 +205,9 @@ class DocumentedWorld:
     def _legacy_accessor(self) -> str:
         """The leader assigns it in the background."""
         secret = self.run("PUT /v1/acl/create")["ID"]
-        return until(lambda: call_json(self.client, "GET", "/v1/acl/token/self", token=secret)["AccessorID"])
+        return until(
+            lambda: call_json(self.client, "GET", "/v1/acl/token/self", token=secret)["AccessorID"]
+        )
 
     def _value(self, variable: str) -> str:
         """Returns the value of a variable in an example. Objects are new, so that it may delete them."""
@@ -206,6 +215,7 @@ class DocumentedWorld:
         makers = {
             "ACCESSOR_ID": lambda: admin("PUT acl/token", {})["AccessorID"],
             "ADDRESS": lambda: self.server.address,
+            "DATACENTER": lambda: "dc1",
             "INTENTION_ID": lambda: run("GET /v1/connect/intentions/exact")["ID"],
             "INVITATION_ID": lambda: run("PUT /v1/operator/federation/invitation")["ID"],
             "JWT": self._issuer.sign,

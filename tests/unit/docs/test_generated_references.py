@@ -64,7 +64,8 @@ def test_writing_a_documented_default_changes_nothing() -> None:
         for setting in settings.settings()
         if setting.default.startswith("`")
         and setting.key != "bind_addr"  # `build` sets it
-        and settings.build(setting.key, json.loads(setting.default.strip("`"))) != settings.build(setting.key)
+        and settings.build(setting.key, json.loads(setting.default.strip("`")))
+        != settings.build(setting.key)
     ]
     assert changing == []
 
