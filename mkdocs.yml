@@ -76,6 +76,7 @@ nav:
           - Invite machines: invitations.md
           - Change the primary: changing-the-primary.md
       - Secure:
+          - Keep an audit log: audit-log.md
           - Use your own CA: own-ca.md
           - Log in with JWTs: logins.md
           - Join clients with a JWT: auto-config.md

@@ -99,6 +99,21 @@ groups:
           summary: "{{ $labels.instance }} cannot save snapshots, or cannot delete old ones"
           action: "Run `proconsul snapshot status` on that server. It names the cause and the remedy."
 
+      - alert: ConsulAuditLogFails
+        expr: '{__name__=~"consul_(.+_)?audit_failing"} > 0'
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its audit log {{ $labels.sink }}"
+          action: "Free or repair the disk. Do not restart the agent before, because the events wait in its memory."
+
+      - alert: ConsulAuditEventsLost
+        expr: increase(consul_audit_lost[15m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has lost events of its audit log {{ $labels.sink }}"
+          action: "The disk is full, hangs or is too slow. The logs of other servers may have the missing events."
+
       - alert: ConsulCertificateEndsSoon
         # Of servers only: clients with `auto_encrypt` have certificates for three days, and renew them by themselves.
         expr: >-

@@ -184,6 +184,16 @@ def test_old_missing_and_failing_snapshots_are_reported(host: str, tmp_path: Pat
     }
 
 
+@pytest.mark.parametrize("host", ["", "host_"])
+def test_a_failing_audit_log_and_lost_events_are_reported(host: str, tmp_path: Path) -> None:
+    series = {}
+    for instance, values in {"good": ["0"] * SCRAPES, "bad": ["0"] + ["1"] * SCRAPES}.items():
+        for name in (f"consul_{host}audit_failing", "consul_audit_lost"):
+            series[f'{name}{{instance="{instance}",sink="file"}}'] = values
+    fired = re.findall(r'alertname="(ConsulAudit\w+)", instance="(\w+)"', _alerts(series, tmp_path))
+    assert sorted(fired) == [("ConsulAuditEventsLost", "bad"), ("ConsulAuditLogFails", "bad")]
+
+
 def test_a_lost_primary_is_told(world: World, tmp_path: Path) -> None:
     for server in world.servers("dc1"):
         world.agent(server).kill()

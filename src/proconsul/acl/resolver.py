@@ -138,6 +138,13 @@ class TokenResolver:
         """Returns True if `resolve` gave this authorizer because no server could check the token."""
         return authorizer is self._down
 
+    def peek(self, secret: str) -> tuple[bool, ACLToken | None]:
+        """Returns whether this agent knows whose secret it is, and that token. It may no longer be valid."""
+        is_final, token = self._source.token(secret)
+        if is_final or (cached := self._remote.tokens.get(secret)) is None:
+            return is_final, token
+        return cached.value is not None or self._remote.tokens.is_fresh(cached), cached.value
+
     async def roles_of(self, secret: str) -> tuple[ACLToken, list[ACLRole]]:
         """Returns a token and its roles.
 

@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from proconsul.agent.mesh.auto_encrypt import AutoEncrypt
     from proconsul.agent.renewal import CertificateRenewer
     from proconsul.app.dns import DnsInterface
+    from proconsul.audit.calls import RpcAudit
 
 log = logging.getLogger("proconsul.agent")
 
@@ -112,6 +113,7 @@ class _Process:
         self._automatic: AutoEncrypt | None = None
         self._secure: SecurePorts | None = None
         self._dns: DnsInterface | None = None
+        self._audit: RpcAudit | None = None
 
     async def run(self) -> int:
         config = self._config
@@ -124,6 +126,7 @@ class _Process:
         self._handle_signals()
         try:
             services, checks = build.definitions(config)
+            await self._start_audit(agent)
             if config.auto_encrypt.tls and not await self._get_certificate(agent):
                 return self._exit_status
             renewer = self._renewer(agent)
@@ -150,6 +153,8 @@ class _Process:
             await self._dns.aclose()
         await self._scope.aclose()
         await agent.aclose()
+        if self._audit is not None:
+            await self._audit.log.aclose()
         self._remove_pid()
 
     # -- composition -----------------------------------------------------------------------
@@ -169,6 +174,13 @@ class _Process:
     def _core_failed(self, error: Exception) -> None:
         """The disk or the state machine failed. A server that went on would diverge from the others."""
         self._fail(f"shutting down: {error}")
+
+    async def _start_audit(self, agent: Agent) -> None:
+        if self._config.audit.sinks:
+            from proconsul.app.audit import attach_audit
+
+            self._audit = attach_audit(agent, self._config)
+            await self._audit.log.start()
 
     async def _get_certificate(self, agent: Agent) -> bool:
         """False if the process was asked to stop before there was one."""
@@ -205,7 +217,7 @@ class _Process:
             self._secure = SecurePorts(config.tls_https, self._automatic)
             agent.certificates.uses.append(self._secure.use())
             _ = self._scope.spawn("certificates", agent.certificates.look())
-        self._http = HttpInterface(agent, config, self._secure, self._scope)
+        self._http = HttpInterface(agent, config, self._secure, self._scope, self._audit)
         ready = self._scope.spawn("readiness", self._join_until_ready(agent))
         await self._until_end(agent, ready)
         if self._ended.is_set():
@@ -241,7 +253,8 @@ class _Process:
             self._automatic.start(agent.connect.leaves, agent.cache, scope)
         _ = scope.spawn("systemd", self._notify_systemd())
         if config.addresses.grpc or config.addresses.grpc_tls:
-            _ = scope.supervise("xds", partial(serve_xds, agent, config, self._secure, self._ended))
+            serve = partial(serve_xds, agent, config, self._secure, self._ended, self._audit)
+            _ = scope.supervise("xds", serve)
 
     # -- the end ---------------------------------------------------------------------------
 

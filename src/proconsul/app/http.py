@@ -17,20 +17,26 @@ from proconsul.interfaces.http.api import Route
 from proconsul.interfaces.http.response_cache import ResponseCache
 from proconsul.interfaces.http.routes import build_api
 from proconsul.interfaces.http.settings import HttpApiConfig
-from proconsul.net.http import HttpLimits, HttpServer
+from proconsul.net.http import HttpLimits, HttpServer, RequestHandler
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError
 
 if TYPE_CHECKING:
     from proconsul.app.watches import Plan, Watches
+    from proconsul.audit.calls import RpcAudit
 
 
 class HttpInterface:
     """`await start()`, later `await aclose()`."""
 
     def __init__(
-        self, agent: Agent, config: AgentConfig, secure: SecurePorts | None, scope: TaskScope
+        self,
+        agent: Agent,
+        config: AgentConfig,
+        secure: SecurePorts | None,
+        scope: TaskScope,
+        audit: RpcAudit | None = None,
     ) -> None:
         """Watches run in `scope`."""
         self._config, self._secure = config, secure
@@ -43,10 +49,17 @@ class HttpInterface:
         self._watches: Watches | None = None
         self._is_reload = False
         acls = config.acl.enabled
-        cache = ResponseCache(api, agent, lambda: agent.tokens.default if acls else "")
+        handler: RequestHandler = api
+        admit = api.admit
+        if audit is not None:
+            from proconsul.interfaces.http.audit import HttpAudit
+
+            audited = HttpAudit(api, audit)
+            handler, admit = audited, audited.admit
+        cache = ResponseCache(handler, agent, lambda: agent.tokens.default if acls else "")
         self._server = HttpServer(
             cache,
-            admit=api.admit,
+            admit=admit,
             spools=api.spools,
             is_authorized=api.is_known_to_restore,
             batch_policy=cache,

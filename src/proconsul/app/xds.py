@@ -16,13 +16,18 @@ from proconsul.util.address import host_port
 
 if TYPE_CHECKING:
     from proconsul.agent.proxies.source import ProxySource
+    from proconsul.audit.calls import RpcAudit
     from proconsul.interfaces.xds.server import XdsConfig, XdsServer
 
 log = logging.getLogger("proconsul.agent")
 
 
 async def serve_xds(
-    agent: Agent, config: AgentConfig, secure: SecurePorts | None, ended: asyncio.Event
+    agent: Agent,
+    config: AgentConfig,
+    secure: SecurePorts | None,
+    ended: asyncio.Event,
+    audit: RpcAudit | None,
 ) -> None:
     """Serve until the agent has ended.
 
@@ -36,6 +41,10 @@ async def serve_xds(
     settings = _settings(config, secure)
     async with TaskScope("proxies") as scope:
         server = XdsServer(settings, _source(agent, config, scope).watch)
+        if audit is not None:
+            from proconsul.app.audit import record_proxy
+
+            server.shared.on_decision = partial(record_proxy, audit.log)
         await server.start()
         addresses = ", ".join([*settings.binds, *settings.tls_binds])
         log.info("Started gRPC server: addresses=%s tls=%s", addresses, bool(settings.tls_binds))

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from proconsul.config import (
     agent_ca,
+    audit,
     auto_config,
     auto_encrypt,
     model,
@@ -154,6 +155,7 @@ class Builder:
             auto_encrypt=automatic,
             agent_ca=section(model.AgentCaSection, get("agent_ca", {}).get),
             snapshot_agent=snapshot_agent.build(self._m, self._warnings),
+            audit=audit.build(self._m, self._warnings),
             limits=self._limits(),
             acl=self._acl(),
             autopilot=section(

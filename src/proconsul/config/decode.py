@@ -48,10 +48,19 @@ def _unknown_keys(
             for i, item in enumerate(value if isinstance(value, list) else [value]):
                 yield from _unknown_keys(item, spec.section, f"{path}{name}[{i}].")
         elif isinstance(spec, MapOf):
-            for each, item in value.items() if isinstance(value, Mapping) else ():
+            blocks = _by_label(value)
+            for each, item in blocks.items() if isinstance(blocks, Mapping) else ():
                 yield from _unknown_keys(item, spec.section, f"{path}{name}.{each}.")
         elif not isinstance(spec, ValueKind):
             yield from _unknown_keys(value, spec, f"{path}{name}.")
+
+
+def _by_label(value: Any) -> Any:
+    """Joins a list of blocks with different labels into one map. Returns other values unchanged."""
+    if not isinstance(value, list) or not all(isinstance(item, Mapping) for item in value):
+        return value
+    joined = {label: block for item in value for label, block in item.items()}
+    return joined if len(joined) == sum(map(len, value)) else value
 
 
 def _normalized(key: str, schema: Mapping[str, Any]) -> str:
@@ -100,6 +109,7 @@ def _value(value: Any, spec: Spec, source: str, path: str) -> Any:
             if item is not None
         ]
     if isinstance(spec, MapOf):
+        value = _by_label(value)
         if not isinstance(value, Mapping):
             raise _mismatch(path, "map", value, source)
         return {k: _block(v, spec.section, source, f"{path}.{k}.") for k, v in value.items()}

@@ -128,6 +128,24 @@ class AgentCaSection(Section, frozen=True):
     cert_ttl_s: float = defaults.AGENT_CERT_TTL_S
 
 
+class AuditSink(Section, frozen=True):
+    """A file of the audit log. A limit of 0 is none."""
+
+    name: str
+    path: str
+    mode: int
+    rotate_bytes: int
+    rotate_duration_s: float
+    rotate_max_files: int
+
+
+class AuditSection(Section, frozen=True):
+    """The audit log is on if it has sinks."""
+
+    sinks: tuple[AuditSink, ...] = ()
+    rpc_enabled: bool = True
+
+
 class AutoEncryptSection(Section, frozen=True):
     """Clients with `tls` get their certificates from servers with `allow_tls`."""
 
@@ -417,6 +435,7 @@ class AgentConfig(Section, frozen=True, kw_only=True):
     auto_encrypt: AutoEncryptSection
     agent_ca: AgentCaSection
     snapshot_agent: SnapshotSchedule
+    audit: AuditSection
     limits: Limits
     acl: Acl
     autopilot: AutopilotSection

@@ -309,7 +309,16 @@ ROOT: dict[str, Spec] = {
     "services": ListOf(SERVICE),
     "watches": ValueKind.MAPS,
     "segments": ValueKind.MAPS,
-    "audit": ValueKind.MAP,
+    "audit": {
+        **_keys(_B, "enabled rpc_enabled"),
+        "sink": MapOf(
+            {
+                **_keys(_S, "type format path delivery_guarantee mode"),
+                **_keys(_I, "rotate_bytes rotate_max_files"),
+                "rotate_duration": _D,
+            }
+        ),
+    },
     "auto_config": {
         "enabled": _B,
         **_keys(_S, "intro_token intro_token_file"),

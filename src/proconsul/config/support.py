@@ -52,7 +52,6 @@ WITHOUT_EFFECT: dict[str, str] = {
     "ui_config.metrics_provider_options_json": _CONSOLE,
     "ui_config.metrics_proxy": _CONSOLE,
     "ui_config.dashboard_url_templates": "the console has no links to dashboards",
-    "audit": "no audit log is written",
     "license_path": "no licence is needed",
     "peering": "datacenters are connected by WAN federation, not by cluster peering",
     "raft_logstore": "Raft's log has a store of its own",

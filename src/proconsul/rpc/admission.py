@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar, cast
+from typing import Any, TypeAlias, TypeVar, cast
 
 import msgspec
 
@@ -35,6 +35,8 @@ from proconsul.util.nesting import VALUE_BYTES
 from proconsul.wire.msgpack_depth import count_values, is_shallow
 
 T = TypeVar("T")
+Respond: TypeAlias = Callable[[Any, bytes], Awaitable[list[bytes]]]
+"""Takes a request and its encoding, and returns the encoded response in parts."""
 
 SMALL_READ_BYTES, SMALL_WRITE_BYTES = 512, 2048
 """Larger requests are counted. Reads have a lower threshold, because they may wait for minutes."""

@@ -24,7 +24,7 @@ from proconsul.domain import errors
 from proconsul.domain.acl.authorizer import EVERYTHING, NOBODY, Authorizer
 from proconsul.domain.base import encode
 from proconsul.rpc import methods
-from proconsul.rpc.admission import Admission, decode_response
+from proconsul.rpc.admission import Admission, Respond, decode_response
 from proconsul.rpc.cross_dc import CrossDatacenter, Peers, deadline_of
 from proconsul.rpc.dependencies import Dependencies, current
 from proconsul.rpc.dialer import Destination
@@ -51,6 +51,11 @@ if TYPE_CHECKING:
     from proconsul.util.clock import Rng
 
 SendBody: TypeAlias = Callable[[bytes], Awaitable[bytes]]
+Interceptor: TypeAlias = Callable[
+    [Method, bytes, "PeerInfo", Callable[[Respond], Awaitable[list[bytes]]], Respond],
+    Awaitable[list[bytes]],
+]
+"""`(method, body, peer, admit, respond)` observes a call from the network, and returns `admit(respond)`."""
 
 HOLD_STEP_FRACTION = 16
 SUPERSEDED_S = 0.5
@@ -173,6 +178,7 @@ class Forwarder:
     ) -> None:
         """`check_write(datacenter, request)` raises if a write must not be sent to the servers there."""
         self._check_write = check_write
+        self.interceptor: Interceptor | None = None
         self._token_watches = token_watches or TokenWatches(server.resolve_token_later)
         self._config, self._server, self._table = config, server, table
         self.primary_datacenter = config.primary_datacenter
@@ -225,6 +231,9 @@ class Forwarder:
         endpoint = self._table.find(name)
         self._server.request_limits.admit(endpoint.method, peer.address)
         respond = partial(self._respond, endpoint, peer)
+        if self.interceptor is not None:
+            admit = partial(self._admission.admit, endpoint.method, body, peer.address[0])
+            return await self.interceptor(endpoint.method, body, peer, admit, respond)
         return await self._admission.admit(endpoint.method, body, peer.address[0], respond)
 
     async def _respond(

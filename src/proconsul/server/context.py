@@ -42,6 +42,7 @@ from proconsul.state.portability import oldest_reader
 from proconsul.util.errors import WireError
 
 if TYPE_CHECKING:
+    from proconsul.audit.calls import RpcAudit
     from proconsul.cluster.server_meta import ServerMeta
     from proconsul.raft.node import RaftNode
     from proconsul.runtime.scope import TaskScope
@@ -108,6 +109,7 @@ class ServerContext:
         self._clock = asyncio.get_running_loop().time
         self._in_flight = WritesInFlight(self.barrier)
         self.writers = Writers(self._in_flight)
+        self.audit: RpcAudit | None = None
         self.joining_level = Level.PROCONSUL
         """The level of a server that is just being added to Raft."""
 

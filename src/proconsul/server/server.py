@@ -58,6 +58,7 @@ from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError, ProconsulError
 
 if TYPE_CHECKING:
+    from proconsul.audit.calls import RpcAudit
     from proconsul.net.stream import PushStream
 
 log = logging.getLogger("proconsul.server")
@@ -156,6 +157,10 @@ class Server:
         )
 
     # -- composition -----------------------------------------------------------------------
+
+    def audit_with(self, audit: RpcAudit) -> None:
+        """Records the requests that arrive on the server port. Call it before `start`."""
+        self.context.audit, self._forwarder.interceptor = audit, audit.intercept
 
     def _make_forwarder(self) -> Forwarder:
         config, identity = self.config, self.config.identity

@@ -6,10 +6,11 @@ import logging
 import os
 import re
 import socket
+import stat
 import syslog
 import time
+from contextlib import suppress
 from pathlib import Path
-from typing import BinaryIO
 
 from typing_extensions import override
 
@@ -21,6 +22,8 @@ FACILITIES = {
     "CRON": 9, "AUTHPRIV": 10, "FTP": 11, **{f"LOCAL{number}": 16 + number for number in range(8)},
 }  # fmt: skip
 """`syslog_facility` -> the code of RFC 3164."""
+_STREAMS = {"/dev/stdout": 1, "/dev/stderr": 2}
+"""Under systemd these are sockets, which cannot be opened by name."""
 
 _SEVERITIES = (
     (logging.ERROR, syslog.LOG_ERR),
@@ -32,81 +35,145 @@ _SEVERITIES = (
 """The syslog severity for each minimum level, as in Consul's `logging/syslog.go`."""
 
 
-class LogFile(logging.Handler):
-    """A log file that is replaced when it is too large or too old.
+class RotatingFile:
+    """A file of lines that is renamed to `NAME-TIMESTAMP.EXT` when it is too large or too old.
 
-    A path with an extension names the current file. It becomes `NAME-TIMESTAMP.EXT` when the next one begins,
-    as in current versions of Consul. A directory, or a name without an extension, is the beginning of every
-    name: `consul-TIMESTAMP.log` or `NAME-TIMESTAMP.log`, as in Consul 1.8.
+    Pipes and devices are never rotated. All methods may block, and raise `OSError`.
+    """
+
+    def __init__(
+        self,
+        path: Path,
+        *,
+        bytes_max: int,
+        age_s_max: float,
+        archives_max: int,
+        mode: int | None = None,
+        is_stamped: bool = False,
+    ) -> None:
+        """A limit of 0 is none, and `archives_max` -1 keeps no old file. `mode` overrides the umask.
+
+        With `is_stamped`, the current file has a timestamp in its name, too.
+        """
+        self._path = self._current = path
+        self._bytes_max, self._age_s_max, self._archives_max = bytes_max, age_s_max, archives_max
+        self._mode, self._is_stamped = mode, is_stamped
+        self._fd, self._size, self._since = -1, 0, 0.0
+        self.is_regular = False
+
+    def _stamped(self) -> Path:
+        return self._path.with_stem(f"{self._path.stem}-{time.time_ns()}")
+
+    def open(self) -> None:
+        """Opens the current file for appending. If that fails, the previous one stays open."""
+        path = self._stamped() if self._is_stamped else self._path
+        stream = _STREAMS.get(str(path))
+        flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT
+        fd = os.dup(stream) if stream else os.open(path, flags, self._mode or 0o640)
+        self.close()
+        self._fd, self._current, status = fd, path, os.fstat(fd)
+        self._size, self._since = status.st_size, time.monotonic()
+        self.is_regular = not stream and stat.S_ISREG(status.st_mode)
+        if self.is_regular and self._mode and self._mode != stat.S_IMODE(status.st_mode):
+            os.fchmod(fd, self._mode)
+        if self.is_regular and self._size:
+            with suppress(OSError), path.open("rb") as file:
+                if (
+                    os.pread(file.fileno(), 1, self._size - 1) != b"\n"
+                ):  # a crash has cut the last line
+                    self._size += os.write(fd, b"\n")
+
+    def is_open(self) -> bool:
+        """Returns False also if another program has moved, deleted or truncated the file."""
+        if self._fd < 0 or not self.is_regular:
+            return self._fd >= 0
+        try:
+            status = self._current.stat()
+        except FileNotFoundError:
+            return False
+        return os.path.samestat(status, os.fstat(self._fd)) and status.st_size >= self._size
+
+    def capacity(self, limit: int) -> int:
+        """Returns how many bytes fit into the file that the next write goes to, but at most `limit`."""
+        left = self._bytes_max - self._size
+        return min(limit, left if left > 0 else self._bytes_max or limit)
+
+    def write(self, lines: bytes) -> None:
+        """Appends all lines, or none if the disk is full. A rotation that fails is tried again next time."""
+        is_old = 0 < self._age_s_max <= time.monotonic() - self._since
+        if self.is_regular and self._size and (is_old or 0 < self._bytes_max <= self._size):
+            self._rotate()
+        written = 0
+        try:
+            while written < len(lines):
+                written += os.write(self._fd, lines[written:])
+        except OSError:
+            if written and self.is_regular:
+                with suppress(OSError):
+                    os.ftruncate(self._fd, os.fstat(self._fd).st_size - written)
+            raise
+        self._size += written
+
+    def sync(self) -> None:
+        """Waits until the current file is on disk."""
+        if self.is_regular:
+            os.fsync(self._fd)
+
+    def _rotate(self) -> None:
+        if not self._is_stamped and self._path.exists():
+            self._path.rename(self._stamped())
+        self.open()
+        if self._archives_max:
+            for path in self._archives()[max(self._archives_max, 0) :]:
+                path.unlink(missing_ok=True)
+
+    def _archives(self) -> list[Path]:
+        """Returns the earlier files, the newest first."""
+        name = re.compile(rf"{re.escape(self._path.stem)}-(\d{{19}}){re.escape(self._path.suffix)}")
+        paths = (path for path in self._path.parent.iterdir() if path != self._current)
+        return sorted((path for path in paths if name.fullmatch(path.name)), reverse=True)
+
+    def close(self) -> None:
+        """Closes the file if it is open. Never raises."""
+        fd, self._fd, self.is_regular = self._fd, -1, False
+        with suppress(OSError):
+            os.close(fd)
+
+
+class LogFile(logging.Handler):
+    """The agent's log in a `RotatingFile`.
+
+    A path with an extension names the current file, as in current versions of Consul. A directory, or a name
+    without an extension, is the beginning of every name: `consul-TIMESTAMP.log` or `NAME-TIMESTAMP.log`, as
+    in Consul 1.8.
     """
 
     def __init__(self, path: str, *, bytes_max: int, age_s_max: float, archives_max: int) -> None:
-        """`bytes_max` 0 and `archives_max` 0 mean no limit. `archives_max` -1 keeps no old file.
-
-        Raises `ConfigError`.
-        """
+        """Raises `ConfigError`."""
         super().__init__()
         directory, name = os.path.split(path)
         stem, extension = os.path.splitext(name or "consul")
-        self._directory, self._stem, self._extension = Path(directory), stem, extension or ".log"
-        self._current = Path(path) if extension else None
-        self._bytes_max, self._age_s_max, self._archives_max = bytes_max, age_s_max, archives_max
+        self._file = RotatingFile(
+            Path(directory, stem + (extension or ".log")),
+            bytes_max=bytes_max,
+            age_s_max=age_s_max,
+            archives_max=archives_max,
+            is_stamped=not extension,
+        )
         try:
-            self._file = self._open()
+            self._file.open()
         except OSError as error:
             raise ConfigError(
                 f"log_file: cannot write {error.filename}: {error.strerror}. Its directory must exist and"
                 " belong to the agent's user"
             ) from error
 
-    def _stamped(self) -> Path:
-        return self._directory / f"{self._stem}-{time.time_ns()}{self._extension}"
-
-    def _open(self) -> BinaryIO:
-        file = open(  # noqa: SIM115 - it stays open
-            self._current or self._stamped(),
-            "ab",
-            buffering=0,
-            opener=lambda path, flags: os.open(path, flags, 0o640),
-        )
-        self._written, self._since = file.tell(), time.monotonic()
-        return file
-
     @override
     def emit(self, record: logging.LogRecord) -> None:
-        line = f"{self.format(record)}\n".encode("utf-8", "backslashreplace")
         try:
-            too_old = time.monotonic() - self._since >= self._age_s_max
-            if too_old or 0 < self._bytes_max <= self._written:
-                self._rotate()
-            self._written += len(line)
-            self._file.write(line)
-        except (OSError, ValueError):  # the disk is full, or the file is closed
+            self._file.write(f"{self.format(record)}\n".encode("utf-8", "backslashreplace"))
+        except OSError:  # the disk is full, or the file is closed
             self.handleError(record)
-
-    def _rotate(self) -> None:
-        """Begins another file.
-
-        If that fails, it continues with the old one and tries again at the next line.
-        """
-        if self._current is not None and self._current.exists():
-            self._current.rename(self._stamped())
-        old, self._file = self._file, self._open()
-        old.close()
-        if self._archives_max:
-            archives = self._archives(Path(self._file.name))
-            for path in archives[: len(archives) - max(self._archives_max, 0)]:
-                path.unlink(missing_ok=True)
-
-    def _archives(self, current: Path) -> list[Path]:
-        """Returns the earlier files, the oldest first."""
-        name = re.compile(rf"{re.escape(self._stem)}-(\d+){re.escape(self._extension)}")
-        found = [
-            (int(match[1]), path)
-            for path in self._directory.iterdir()
-            if (match := name.fullmatch(path.name)) and path != current
-        ]
-        return [path for _, path in sorted(found)]
 
     @override
     def close(self) -> None:

@@ -34,7 +34,7 @@ def snapshot(tmp_path: Path) -> Path:
 
 
 def test_state_and_files_are_reported(snapshot: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    snapshot.with_name("a.hcl").write_text('server = true\nsegment = "s"\naudit { enabled = true }')
+    snapshot.with_name("a.hcl").write_text('server = true\nsegment = "s"\nread_replica = true')
     snapshot.with_name("b.hcl").write_text(
         'service { proxy { upstreams { destination_peer = "p" } } }'
     )
@@ -49,7 +49,7 @@ def test_state_and_files_are_reported(snapshot: Path, capsys: pytest.CaptureFixt
     for obstacle in ("the peering east", "destination_peer"):
         assert obstacle in str(report["Obstacles"])
     assert "virtual IPs" not in str(report["Warnings"])
-    assert "audit has no effect" in str(report["Warnings"])
+    assert "read_replica has no effect" in str(report["Warnings"])
 
 
 @pytest.mark.parametrize(

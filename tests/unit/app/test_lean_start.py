@@ -12,7 +12,7 @@ def test_an_agent_starts_without_the_libraries_that_few_agents_need() -> None:
     large = {"cryptography", "grpc", "google.protobuf", "dnslib", "tarfile", "difflib", "pickle"}
     large |= {"proconsul.config.sockaddr_functions", "proconsul.telemetry.metrics_push"}
     large |= {"proconsul.federation.status", "proconsul.raft.snapshot_archive", "gzip"}
-    large |= {"proconsul.app.watches", "proconsul.domain.watches"}
+    large |= {"proconsul.app.watches", "proconsul.domain.watches", "proconsul.audit"}
     assert large.intersection(loaded) == set()
 
 

@@ -58,7 +58,6 @@ def test_a_tls_port_is_served_with_a_certificate_only(port: str) -> None:
     ("text", "key", "consequence"),
     [
         ('ui_config { metrics_provider = "p" }', "ui_config.metrics_provider", "only the metrics"),
-        ("audit { enabled = true }", "audit", "no audit log is written"),
         ('license_path = "/etc/consul.d/license.hclic"', "license_path", "no licence is needed"),
         ("peering { enabled = true }", "peering", "not by cluster peering"),
         ('raft_logstore { backend = "wal" }', "raft_logstore", "a store of its own"),
@@ -96,9 +95,9 @@ def test_proxy_defaults_of_later_versions_are_taken() -> None:
 
 
 def test_all_settings_without_effect_are_in_one_warning() -> None:
-    (warning,) = agent("read_replica = true\naudit { enabled = true }").warnings
+    (warning,) = agent("read_replica = true\npeering { enabled = true }").warnings
     assert "read_replica (" in warning
-    assert "audit (" in warning
+    assert "peering (" in warning
 
 
 @pytest.mark.parametrize(

@@ -109,7 +109,7 @@ def test_log_files_have_consuls_names(
     assert _files(tmp_path) == rotated
 
 
-@pytest.mark.parametrize(("files_max", "kept"), [(0, 9), (2, 2), (-1, 0)])
+@pytest.mark.parametrize(("files_max", "kept"), [(0, 9), (2, 2), (5, 5), (15, 9), (-1, 0)])
 @pytest.mark.parametrize("log_file", ["a", "a.log"])
 def test_only_the_newest_log_files_are_kept(
     tmp_path: Path, log_file: str, files_max: int, kept: int

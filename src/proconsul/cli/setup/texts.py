@@ -186,8 +186,10 @@ StateDirectory=proconsul
 StateDirectoryMode=0700
 # For scheduled snapshots, if it exists
 ReadWritePaths=-/var/backups/proconsul
+LogsDirectory=proconsul
+LogsDirectoryMode=0750
 
-# The agent needs the network and its own directory. Scripts of health checks run with the same
+# The agent needs the network and its own directories. Scripts of health checks run with the same
 # limits. For DNS on port 53 give it CAP_NET_BIND_SERVICE in both capability settings.
 CapabilityBoundingSet=
 AmbientCapabilities=

@@ -119,6 +119,7 @@ async def register_service(api: HttpApi, req: ApiRequest) -> Response:
         "",
         "true",
     }
+    api.on_definition(definition)
     await api.agent.guarded.add_service(
         definition, replace_existing_checks=replace, token=api.token(req)
     )
@@ -163,6 +164,7 @@ async def register_check(api: HttpApi, req: ApiRequest) -> Response:
         definition.validate()
     except DefinitionError as error:
         raise bad_request(f"Invalid check: {error}") from None
+    api.on_definition(definition)
     await api.agent.guarded.add_check(definition, api.token(req))
     return Response()
 

@@ -130,6 +130,8 @@ class HttpApi:
         self.agent = agent
         self.config = config
         self.profiler = Profiler()
+        self.on_definition: Callable[[object], None] = lambda _definition: None
+        """Gets each service and check that a request is about to register with this agent."""
         self._encoder, self._compressor = Encoder(), Compressor()
         self.inventories = FairSemaphore(INVENTORIES_MAX)
         self._memory = ByteBudget[Hashable](REQUESTS_BYTES_MAX)
@@ -343,6 +345,15 @@ class HttpApi:
         return meta_head(out, "" if request is None else consistency_of(request))
 
     # -- routing
+
+    def locate(self, request: Request) -> ApiRequest | None:
+        """Returns the request as its handler gets it; None if it is malformed or has no route."""
+        try:
+            path, query = self._path(request)
+            pattern, params = self._patterns.find(path, request), parse_params(query)
+        except HttpError:
+            return None
+        return None if pattern is None else ApiRequest(request, path, path[len(pattern) :], params)
 
     def _path(self, request: Request) -> tuple[str, bytes]:
         raw, query = split_target(request.target)

@@ -34,7 +34,7 @@ _NOT_FOUND = {
     "/v1/partition/": PARTITIONS,
     "/v1/operator/area/": _AREAS,
     "/v1/operator/license": enterprise("Licenses"),
-    "/v1/operator/audit-hash": enterprise("Audit logs"),
+    "/v1/operator/audit-hash": "The audit log has no hashes, because it contains no request bodies",
     "/v1/operator/utilization": enterprise("Utilization reports"),
     "/v1/acl/oidc/": enterprise("OIDC logins in a browser"),
     "/v1/internal/ui/metrics-proxy/": "The metrics proxy is not supported: query Prometheus itself",

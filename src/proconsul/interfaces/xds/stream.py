@@ -65,6 +65,8 @@ class SharedStreamState:
     def __init__(self, watch: ResourceWatch, slots: StreamSlots) -> None:
         self.watch = watch
         self.slots = slots
+        self.on_decision: Callable[[str, str, str, str], None] = lambda *_: None
+        """Gets the peer, the token, the proxy's id and the denial, which is "" if the proxy is admitted."""
         self.first_requests = FairSemaphore(FIRST_REQUESTS_MAX, of_client=FIRST_REQUESTS_OF_CLIENT)
         self.names_bytes = 0
         """The memory of the names that all streams have subscribed to."""
@@ -92,6 +94,7 @@ class XdsStream:
     async def run(self) -> tuple[grpc.StatusCode, str]:
         """Serves until one side ends the stream. Returns the status and the text that say why."""
         if (denial := await self._denial()) is not None:
+            self._report(denial)
             return grpc.StatusCode.PERMISSION_DENIED, denial
         slots, token = self._shared.slots, self._token()
         try:
@@ -157,6 +160,9 @@ class XdsStream:
             await self._context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, "no request came")
         return first
 
+    def _report(self, denial: str) -> None:
+        self._shared.on_decision(self._context.peer(), self._token(), self._proxy_id, denial)
+
     def _finish(self, status: grpc.StatusCode, reason: str) -> None:
         if self._end is None:
             self._end = (status, reason)
@@ -211,12 +217,15 @@ class XdsStream:
             async with contextlib.aclosing(watching):
                 async for resources in watching:
                     self._subscriptions.update(resources)
+                    if not self._admitted.is_set():
+                        self._report("")
                     self._admitted.set()
                     self._wake.set()
             self._finish(grpc.StatusCode.UNAVAILABLE, "the proxy's configuration has ended")
         except UnknownProxyError as error:
             self._finish(grpc.StatusCode.NOT_FOUND, str(error))
         except ProxyDeniedError as error:
+            self._report(str(error))
             self._finish(grpc.StatusCode.PERMISSION_DENIED, str(error))
         except Exception as error:
             log.exception("configuration of proxy %s failed", self._proxy_id)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from http import HTTPStatus
 
 from proconsul.net.http.spool import Spool
@@ -24,7 +24,7 @@ class Request:
 
     __slots__ = (
         "body", "content_length", "copies", "headers", "keep_alive", "method", "peer", "prefetched",
-        "received", "spool", "target",
+        "received", "sharers", "spool", "target",
     )  # fmt: skip
 
     def __init__(self, method: str, target: bytes, peer: tuple[str, int]) -> None:
@@ -46,6 +46,8 @@ class Request:
         """What `BatchPolicy.revalidate` has fetched for this request and its copies."""
         self.copies = 0
         """How many equal requests on other connections get the response to this one."""
+        self.sharers: Sequence[tuple[str, int]] = ()
+        """The addresses of those connections."""
 
     def header(self, name: bytes) -> str:
         """Returns the first value of the header `name` (in lower case), or ""."""

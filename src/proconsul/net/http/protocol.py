@@ -269,6 +269,8 @@ class HttpConnection(asyncio.Protocol):
         is_whole = end == len(data) and len(incoming.requests) == 1 and incoming.phase is IDLE
         if is_alone and is_whole and (request := incoming.requests[0]).keep_alive:
             request.received, request.copies = data, len(self._waiters)
+            if self._waiters:
+                request.sharers = [waiter._incoming.peer for waiter in self._waiters]  # noqa: SLF001 - same class
             request.prefetched = self._prefetched
         else:
             self._release_waiters()

@@ -75,18 +75,30 @@ class GrpcServices:
 
     async def _handle(self, call: GrpcCall) -> None:
         path = call.metadata.get(":path", "")
-        if (handler := self._handlers.get(path)) is None:
+        if path not in self._handlers:
             hint = ": use WAN federation instead of cluster peering" if PEERING in path else ""
             raise GrpcError(Status.UNIMPLEMENTED, f"proconsul does not implement {path}{hint}")
         try:
             if path != TRANSFER_LEADER:
                 read = Method(path, QueryOptions, QueryMeta)
                 self._routes.request_limits.admit(read, call.peer.address)
-            await handler(call, await call.request())
+            await self._audited(path, call, await call.request())
         except (BusyError, errors.RetryElsewhereError) as error:
             raise GrpcError(Status.RESOURCE_EXHAUSTED, str(error)) from error
         except WireError as error:
             raise GrpcError(Status.INVALID_ARGUMENT, str(error)) from error
+
+    async def _audited(self, path: str, call: GrpcCall, body: bytes) -> None:
+        """Runs a method, and records a denied read. A transfer of leadership is recorded as an RPC."""
+        try:
+            await self._handlers[path](call, body)
+        except ProconsulError as error:
+            if (audit := self._context.audit) is not None and path != TRANSFER_LEADER:
+                subject, token = None, call.metadata.get(TOKEN, "")
+                if path == SUBSCRIBE:
+                    subject, token, *_ = messages.decode_request(body)
+                audit.grpc_failed(path, call.peer, token, subject.name if subject else "", error)
+            raise
 
     async def _subscribe(self, call: GrpcCall, body: bytes) -> None:
         subject, token, index, datacenter = messages.decode_request(body)

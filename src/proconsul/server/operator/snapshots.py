@@ -78,7 +78,8 @@ class Snapshots:
 
     async def serve(self, stream: PushStream) -> None:
         """Answers the one request of a snapshot connection."""
-        await serve(stream, self)
+        audit = self._context.audit
+        await serve(stream, self if audit is None else audit.snapshots(self, stream.peer))
 
     async def snapshot(
         self, request: SnapshotRequest, body: AsyncIterator[bytes]

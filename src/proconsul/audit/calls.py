@@ -1,0 +1,152 @@
+"""Records the requests that arrive on a server's port, and describes the RPCs behind HTTP requests.
+
+Every server on a request's route records it: only the first sees the sender's address, and only the last
+cannot be bypassed. Calls that a server makes by itself, such as those of replication, do not pass here.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from msgspec import Struct
+
+from proconsul.audit import objects, outcomes
+from proconsul.audit.log import AuditEvent, AuditLog
+from proconsul.domain.base import GoStruct, decode
+from proconsul.domain.decoding import token_in
+from proconsul.domain.operator import SnapshotOp, SnapshotRequest, SnapshotResponse
+from proconsul.domain.txn import TxnError
+from proconsul.net.stream import PeerInfo
+from proconsul.rpc import methods
+from proconsul.rpc.admission import Respond
+from proconsul.rpc.snapshot_stream import SnapshotBody, SnapshotCaller
+from proconsul.rpc.table import REQUEST_BYTES_MAX, Method
+from proconsul.util.address import host_port
+from proconsul.util.errors import ProconsulError
+
+if TYPE_CHECKING:
+    from proconsul.state.store import Store
+
+
+class _TxnErrors(GoStruct, frozen=True, gc=False):
+    """The response to a transaction without its results, which may have megabytes."""
+
+    errors: list[TxnError] | None = None
+
+
+def is_routine(method: Method) -> bool:
+    """Returns True if only the denials of a method are recorded."""
+    return method.is_read or method in objects.ROUTINE
+
+
+class RpcAudit:
+    """The audit log's view of RPC. `store` is None on a client agent."""
+
+    def __init__(self, log: AuditLog, store: Store | None) -> None:
+        self.log, self._store = log, store
+
+    async def note_request(self, event: AuditEvent, method: Method, request: Any) -> None:
+        """Adds the sender and the object to an event. Call it before the RPC changes them."""
+        secret = getattr(request, "token", "")
+        if event.principal is None or event.principal.secret != secret:
+            event.principal = self.log.identify(secret)
+        event.object = objects.of_request(method, request)
+        if self._store is not None:
+            event.object["before"] = await objects.stored(self._store, method, request)
+
+    @staticmethod
+    def note_response(event: AuditEvent, method: Method, request: Any, response: Any) -> None:
+        """Adds the outcome to an event, and the IDs that the RPC has created."""
+        event.outcome = outcomes.of_response(method, request, response)
+        event.object |= objects.of_response(method, request, response)
+
+    async def intercept(
+        self,
+        method: Method,
+        body: bytes,
+        peer: PeerInfo,
+        admit: Callable[[Respond], Awaitable[list[bytes]]],
+        respond: Respond,
+    ) -> list[bytes]:
+        """Returns or raises what `admit(respond)` does, and records the call."""
+        event = AuditEvent("RPCEvent", time.time_ns(), is_routine=is_routine(method))
+        request = None
+
+        async def observe(decoded: Any, encoded: bytes) -> list[bytes]:
+            nonlocal request
+            request = decoded
+            if not event.is_routine:
+                await self.note_request(event, method, request)
+            return await respond(request, encoded)
+
+        try:
+            parts = await admit(observe)
+            if not event.is_routine or method in outcomes.DENIED_IN_RESPONSE:
+                is_txn = method in (methods.TXN_APPLY, methods.TXN_READ)
+                shape: Any = _TxnErrors if is_txn else method.response
+                with suppress(ProconsulError):  # the response of another server is passed on anyway
+                    self.note_response(event, method, request, decode(b"".join(parts), shape))
+            return parts
+        except BaseException as error:
+            event.outcome = outcomes.of_error(error)
+            raise
+        finally:
+            if event.is_wanted:
+                if request is None:
+                    self._note_undecoded(event, body)
+                elif event.is_routine:
+                    event.principal = self.log.identify(getattr(request, "token", ""))
+                    event.object = objects.of_request(method, request)
+                self.record(event, method.name, peer)
+
+    def _note_undecoded(self, event: AuditEvent, body: bytes) -> None:
+        if len(body) <= REQUEST_BYTES_MAX:
+            with suppress(ProconsulError):
+                event.principal = self.log.identify(token_in(body))
+
+    def grpc_failed(
+        self, path: str, peer: PeerInfo, secret: str, name: str, error: ProconsulError
+    ) -> None:
+        """Records a gRPC read of the service or entry `name`, if the error is a denial."""
+        if (outcome := outcomes.of_error(error)).is_denial:
+            event = AuditEvent("RPCEvent", time.time_ns(), object={"name": name}, outcome=outcome)
+            event.principal = self.log.identify(secret)
+            self.record(event, path, peer)
+
+    def snapshots(self, caller: SnapshotCaller, peer: PeerInfo) -> SnapshotCaller:
+        """Returns a caller that records the requests of this peer."""
+        return _AuditedSnapshots(self, caller, peer)
+
+    def record(self, event: AuditEvent, endpoint: str, peer: PeerInfo) -> None:
+        """Records an event with the address and the verified certificate of its sender."""
+        event.request = {
+            "operation": "RPC",
+            "endpoint": endpoint,
+            "remote_addr": host_port(peer.address),
+            "certificate": peer.uris or peer.dns_names,
+        }
+        self.log.record(event)
+
+
+class _AuditedSnapshots(Struct):
+    audit: RpcAudit
+    caller: SnapshotCaller
+    peer: PeerInfo
+
+    async def snapshot(
+        self, request: SnapshotRequest, body: AsyncIterator[bytes]
+    ) -> tuple[SnapshotResponse, SnapshotBody]:
+        event = AuditEvent("RPCEvent", time.time_ns())
+        event.principal = self.audit.log.identify(request.token)
+        event.object = {"datacenter": request.datacenter, **objects.listed_fields(request)}
+        try:
+            return await self.caller.snapshot(request, body)
+        except BaseException as error:
+            event.outcome = outcomes.of_error(error)
+            raise
+        finally:
+            name = "Snapshot.Save" if request.op == SnapshotOp.SAVE else "Snapshot.Restore"
+            self.audit.record(event, name, self.peer)

@@ -1,0 +1,189 @@
+"""Names the object of a request. This is an allowlist: no other field of a message reaches the audit log.
+
+Never list values, rules, configurations, metadata or the output of checks. The ID of a prepared query and
+that of a legacy token are secrets. An accessor in a request may be a secret that was given by mistake, so
+accessors are taken only from responses and from the state.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from proconsul.domain import agent_ca, catalog, connect, invitations, operator, txn
+from proconsul.domain.acl import requests as acl
+from proconsul.domain.acl import types as rows
+from proconsul.domain.auto_config import AutoConfigRequest
+from proconsul.domain.config_entries.messages import ConfigEntryRequest
+from proconsul.domain.config_entries.service_intentions import SourceIntention
+from proconsul.domain.coordinate import CoordinateUpdateRequest
+from proconsul.domain.definitions import CheckDefinition, CheckType, ServiceDefinition
+from proconsul.domain.enrolment import Enrolment
+from proconsul.domain.federation import FederationStateRequest
+from proconsul.domain.initial_config import InitialRequest
+from proconsul.domain.intention import Intention, IntentionRequest
+from proconsul.domain.kv import KVSRequest
+from proconsul.domain.options import DCSpecificRequest
+from proconsul.domain.prepared_query import PreparedQueryRequest
+from proconsul.domain.promotion import PromoteRequest, PromotionPlan
+from proconsul.domain.removal import RemovalRequest
+from proconsul.domain.session import SessionRequest, SessionSpecificRequest
+from proconsul.domain.virtual_ips import ManualVIPsRequest
+from proconsul.rpc import methods as m
+from proconsul.rpc.table import Method
+from proconsul.runtime.scheduler import run_steps
+from proconsul.util.errors import ProconsulError
+
+if TYPE_CHECKING:
+    from proconsul.state.store import Store
+
+ROUTINE = frozenset[Method]({
+    m.COORDINATE_UPDATE, m.SESSION_RENEW, m.ACL_REPLICATION_STATUS, m.INTERNAL_REPLICATION_PROBLEMS,
+    m.OPERATOR_SERVER_HEALTH, m.OPERATOR_AUTOPILOT_STATE,
+})  # fmt: skip
+"""Heartbeats, and reads that are routed like writes. Only their denials are recorded."""
+
+_LINKS = "policies roles service_identities node_identities templated_policies"
+FIELDS: dict[type, str] = {
+    KVSRequest: "op dir_ent.key dir_ent.session",
+    txn.TxnRequest: "ops",
+    txn.TxnReadRequest: "ops",
+    txn.TxnOp: "kv node service check session",
+    txn.TxnKVOp: "op=verb dir_ent.key",
+    txn.TxnNodeOp: "op=verb node.node node.id node.address",
+    txn.TxnServiceOp: "op=verb node *service",
+    txn.TxnCheckOp: "op=verb check.node *check",
+    txn.TxnSessionOp: "op=verb session.id",
+    SessionRequest: "op session.id session.name session.node",
+    SessionSpecificRequest: "id=session_id",
+    catalog.RegisterRequest: "node address service check checks",
+    catalog.DeregisterRequest: "node service_id check_id",
+    catalog.NodeService: "id name=service kind address port proxy.destination_service_name",
+    catalog.HealthCheck: "id=check_id service_id status",
+    ServiceDefinition: "service checks",
+    CheckType: "id=check_id name kind",
+    CheckDefinition: "id=check_id name service_id kind",
+    CoordinateUpdateRequest: "node",
+    ManualVIPsRequest: "service manual_vips",
+    PreparedQueryRequest: "op query.name query.service.service",
+    ConfigEntryRequest: "op kind=entry.KIND entry.name entry.sources",
+    SourceIntention: "name peer action",
+    IntentionRequest: "op *intention",
+    Intention: "id source=source_name destination=destination_name action",
+    acl.ACLBootstrapRequest: "",
+    acl.ACLRequest: "op acl.name acl.type",
+    acl.ACLTokenSetRequest: "create *acl_token",
+    acl.ACLTokenDeleteRequest: "",
+    acl.ACLPolicySetRequest: "*policy",
+    acl.ACLPolicyDeleteRequest: "id=policy_id",
+    acl.ACLRoleSetRequest: "*role",
+    acl.ACLRoleDeleteRequest: "id=role_id",
+    acl.ACLAuthMethodSetRequest: "auth_method.name auth_method.type",
+    acl.ACLAuthMethodDeleteRequest: "name=auth_method_name",
+    acl.ACLBindingRuleSetRequest: "*binding_rule",
+    acl.ACLBindingRuleDeleteRequest: "id=binding_rule_id",
+    acl.ACLLoginRequest: "auth.auth_method",
+    acl.ACLLogoutRequest: "",
+    rows.ACLToken: f"description local type auth_method {_LINKS}",
+    rows.ACLPolicy: "id name",
+    rows.ACLRole: f"id name {_LINKS.replace(' roles', '')}",
+    rows.ACLBindingRule: "id auth_method bind_type bind_name",
+    rows.ACLLink: "id name",
+    rows.ACLServiceIdentity: "name=service_name",
+    rows.ACLNodeIdentity: "name=node_name datacenter",
+    rows.ACLTemplatedPolicy: "template=template_name template_variables.name",
+    connect.CARequest: "config.provider config.force_without_cross_signing",
+    connect.CASignRequest: "",
+    connect.IssuedCert: "serial_number service_uri agent_uri",
+    connect.SignedResponse: "*issued_cert",
+    AutoConfigRequest: "node",
+    InitialRequest: "node",
+    invitations.InviteRequest: "target roles uses",
+    invitations.InviteResponse: "invitation=invitation.id invitation.expires",
+    invitations.RedeemRequest: "applicant.node applicant.roles applicant.address",
+    invitations.RevokeRequest: "",
+    Enrolment: "target=datacenter",
+    agent_ca.SignedRequest: "",
+    agent_ca.RevokeRequest: "node",
+    agent_ca.RotateRequest: "skip",
+    FederationStateRequest: "op target=state.datacenter",
+    PromoteRequest: "target force dry_run",
+    PromotionPlan: "epoch",
+    RemovalRequest: "target undo dry_run",
+    DCSpecificRequest: "",
+    operator.RaftRemovePeerRequest: "id address",
+    operator.TransferLeaderRequest: "id",
+    operator.AutopilotSetConfigRequest: "",
+    operator.KeyringRequest: "op=operation",
+    operator.EventFireRequest: "name",
+    operator.SnapshotRequest: "force",
+}
+"""Paths of attributes. `a.b` is shown as `b`, and `c=a.b` as `c`. `*a` shows the listed fields of `a`."""
+_OF_READS = "key prefix node service_name kind name"
+_STRING_RESPONSES: dict[Method, str] = {
+    m.SESSION_APPLY: "id",
+    m.INTENTION_APPLY: "id",
+    m.ACL_TOKEN_DELETE: "accessor_id",
+    m.ACL_POLICY_DELETE: "name",
+    m.ACL_ROLE_DELETE: "name",
+}
+
+
+def listed_fields(message: object, default: str = "") -> dict[str, Any]:
+    """Returns the fields of `FIELDS` that are set. Their values may be structs, or lists of them."""
+    fields: dict[str, Any] = {}
+    for entry in FIELDS.get(type(message), default).split():
+        label, _, path = entry.rpartition("=")
+        value = message
+        for name in path.removeprefix("*").split("."):
+            value = getattr(value, name, None)
+        if path.startswith("*"):
+            fields |= listed_fields(value)
+        elif value:
+            fields[label or name] = value
+    return fields
+
+
+def of_request(method: Method, request: Any) -> dict[str, Any]:
+    """Returns what an RPC asks for."""
+    fields = listed_fields(request, _OF_READS if method.is_read else "")
+    if method is m.INVITATION_REDEEM:
+        fields["invitation"] = invitations.hash_secret(request.secret)[: invitations.ID_CHARS]
+    elif method is m.INVITATION_REVOKE and len(request.id) <= invitations.ID_CHARS:
+        fields["invitation"] = request.id
+    return {"rpc": method.name, "datacenter": getattr(request, "datacenter", ""), **fields}
+
+
+def of_response(method: Method, request: Any, response: Any) -> dict[str, Any]:
+    """Returns what is known only after a write, such as the accessor of a new token."""
+    fields = listed_fields(response)
+    if method.response is rows.ACLToken:
+        fields["accessor_id"] = response.accessor_id
+    elif method in _STRING_RESPONSES and response:
+        fields[_STRING_RESPONSES[method]] = response
+    elif method.request is agent_ca.SignedRequest:
+        from proconsul.pki.agent_proofs import claims_of  # only servers with a managed CA load it
+
+        name = claims_of(request.certificate).name
+        fields |= {"node": name.node, "target": name.datacenter}
+    return fields
+
+
+async def stored(store: Store, method: Method, request: Any) -> dict[str, Any]:
+    """Returns the row that a write names only by its ID, as it is before the write; {} if there is none."""
+    token = None
+    with suppress(ProconsulError):  # the ID is malformed
+        match method:
+            case m.INTENTION_APPLY if request.intention and request.intention.id:
+                found = await run_steps(store.intentions.find(request.intention.id))
+                return listed_fields(found.value)
+            case m.PREPARED_QUERY_APPLY if request.query and request.query.id:
+                query = store.queries.get(request.query.id).value
+                return listed_fields(query, "name service.service")
+            case m.ACL_TOKEN_SET | m.ACL_TOKEN_CLONE:
+                token = store.acl.token_by_accessor(request.acl_token.accessor_id).value
+            case m.ACL_TOKEN_DELETE:
+                token = store.acl.token_by_accessor(request.token_id).value
+            case m.ACL_APPLY:
+                token = store.acl.token_by_secret(request.acl.id).value
+    return {} if token is None else {"accessor_id": token.accessor_id, **listed_fields(token)}

@@ -1,0 +1,209 @@
+"""A server records every write that reaches its port, whatever the sender, and no secret in it."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+from collections.abc import AsyncIterator
+from contextlib import aclosing, asynccontextmanager, suppress
+from pathlib import Path
+from typing import Any, get_args, get_origin
+
+import msgspec
+import pytest
+from audit_support import find_events, read_events
+from enrolment_support import GOSSIP_KEY, ROOT, Cluster, applicant, with_primary
+from grpc_support import StatusError, connected
+from msgspec.structs import replace
+
+from proconsul.audit import objects
+from proconsul.audit.calls import RpcAudit, is_routine
+from proconsul.audit.log import AuditLog
+from proconsul.audit.redaction import Redactor
+from proconsul.cluster.enrolment import enrol
+from proconsul.config.model import AuditSink
+from proconsul.domain import txn
+from proconsul.domain.base import encode, non_optional, raw_bytes
+from proconsul.domain.config_entries.entry import ConfigEntry
+from proconsul.domain.config_entries.kinds import ServiceIntentionsConfigEntry
+from proconsul.domain.kv import DirEntry, KVSRequest
+from proconsul.net.stream import PeerInfo
+from proconsul.rpc import methods
+from proconsul.rpc.direct_dialer import DirectDialer
+from proconsul.rpc.table import Method
+from proconsul.server.server import Server
+from proconsul.util.errors import ProconsulError
+
+WRITES = [method for method in methods.METHODS.values() if not is_routine(method)]
+SECRET = re.compile(
+    r"canary-(?:(?:\w+\.)(?:\w*(?:token|secret|jwt|pem|meta|value|payload)\w*|token_id|csr|rules|config|state"
+    r"|output|notes|line|signature|certificate|encrypt|gossip_keys?|selector|tags|header|body)"
+    r"|KeyringRequest\.key|PreparedQuery\.id|ACL\.id|\w+Request\.(?:acl|query_id\w*))\b"
+)
+"""The canaries of fields that hold secrets or values."""
+
+
+def filled(kind: Any, label: str = "", depth: int = 0) -> Any:
+    """Returns a value whose strings all say which field they are in."""
+    while hasattr(kind, "__metadata__"):
+        kind = get_args(kind)[0]
+    kind = non_optional(kind)
+    kind = ServiceIntentionsConfigEntry if kind is ConfigEntry else kind
+    origin, arguments, canary = get_origin(kind), get_args(kind), f"canary-{label}"
+    if origin is dict:
+        return {canary: filled(arguments[1], label, depth)}
+    if origin in (list, tuple):
+        return origin(filled(item, label, depth) for item in arguments if item is not ...)
+    if kind is msgspec.Raw:
+        return raw_bytes(canary.encode())
+    if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
+        return kind(**{
+            field.name: filled(field.type, f"{kind.__name__}.{field.name}", depth + 1)
+            for field in msgspec.structs.fields(kind)
+            if field.required or (depth < 5 and field.type is not msgspec.Raw)
+            or field.name in ("raw_value", "payload")
+        })  # fmt: skip
+    return canary if kind in (str, Any) else False if kind is bool else 0
+
+
+@asynccontextmanager
+async def audited(server: Server) -> AsyncIterator[Path]:
+    assert server.config.data_dir
+    path = server.config.data_dir / "audit.json"
+    sink = AuditSink("a", str(path), 0o600, 0, 0, 0)
+    async with aclosing(
+        AuditLog([sink], server.config.identity, server.acl, server.metrics)
+    ) as log:
+        await log.start()
+        server.audit_with(RpcAudit(log, server.store))
+        yield path
+
+
+async def send(server: Server, method: Method, request: Any, port: int = 1) -> str:
+    """Returns the error, or ""."""
+    try:
+        await server.conditional_reads.dispatch(
+            method.name, encode(request), PeerInfo(("10.0.0.9", port))
+        )
+    except ProconsulError as error:
+        return str(error)
+    return ""
+
+
+def test_every_write_has_a_list_of_fields() -> None:
+    assert [method for method in WRITES if method.request not in objects.FIELDS] == []
+
+
+def test_every_listed_field_exists_and_holds_no_secret() -> None:
+    for kind, entries in objects.FIELDS.items():
+        message = filled(kind)
+        for entry in entries.split():
+            value = message
+            for name in entry.rpartition("=")[2].lstrip("*").split("."):
+                value = getattr(value, name)
+        assert not SECRET.findall(json.dumps(Redactor("", lambda _: False, 9).redact(message)))
+
+
+@with_primary
+async def test_every_write_and_every_denial_is_recorded_without_secrets(cluster: Cluster) -> None:
+    expected, port = [], 0
+    async with audited(cluster.first) as path:
+        for method in methods.METHODS.values():
+            for token in ("", "canary-unknown.token", ROOT):
+                request, port = filled(method.request), port + 1
+                options = {"token": token, "datacenter": "dc1", "filter": "", "peer_name": ""}
+                request = replace(
+                    request, **{k: v for k, v in options.items() if hasattr(request, k)}
+                )
+                if token == ROOT and method.is_read:
+                    continue
+                error = await send(cluster.first, method, request, port)
+                is_denied = "Permission denied" in error or "ACL not found" in error
+                if is_denied or method in WRITES:
+                    expected.append((method.name, f"10.0.0.9:{port}", is_denied))
+    events = {event["request"].get("remote_addr"): event for event in read_events(path)}
+    assert sum(is_denied for *_, is_denied in expected) > 100
+    for name, address, is_denied in expected:
+        assert events[address]["request"]["endpoint"] == name
+        assert "object" in events[address], name
+        assert events[address]["response"]["outcome"] == "denied" or not is_denied
+    assert not SECRET.findall(path.read_text())
+    assert ROOT not in path.read_text()
+
+
+@with_primary
+async def test_joins_and_writes_of_another_datacenter_are_recorded(cluster: Cluster) -> None:
+    async with audited(cluster.first) as path:
+        await cluster.add_gateway()
+        second, enrolment = await cluster.add_server("s2", "dc2")
+        line = await cluster.invite()
+        with pytest.raises(ProconsulError):
+            await enrol(replace(line, secret=line.secret[::-1]), applicant("intruder"))
+        write = KVSRequest(token=ROOT, datacenter="dc1", op="set", dir_ent=DirEntry(key="far"))
+        async with asyncio.timeout(30):
+            while await send(second, methods.KVS_APPLY, write):  # noqa: ASYNC110 - until gossip has a route
+                await asyncio.sleep(0.05)
+    (join,) = find_events(path, object={"rpc": "Invitation.Redeem", "node": "s2", "target": "dc2"})
+    assert join["object"]["invitation"] in {row.id for row in await cluster.invitations()}
+    assert find_events(path, "denied", object={"node": "intruder"})
+    assert find_events(path, object={"key": "far"})[0]["request"]["certificate"][0].endswith(
+        "dc2/server/s2"
+    )
+    for secret in (ROOT, GOSSIP_KEY, line.secret[::-1], *enrolment.tokens.values()):
+        assert secret not in path.read_text()
+
+
+@with_primary
+async def test_a_sender_cannot_hide_a_write(cluster: Cluster) -> None:
+    server = cluster.first
+
+    def write(key: str, token: str = ROOT, size: int = 1) -> KVSRequest:
+        return KVSRequest(
+            token=token, op="set", dir_ent=DirEntry(key=key, raw_value=raw_bytes(b"v" * size))
+        )
+
+    async with audited(server) as path:
+        abandoned = asyncio.ensure_future(send(server, methods.KVS_APPLY, write("abandoned")))
+        await asyncio.sleep(0)
+        abandoned.cancel()
+        with suppress(asyncio.CancelledError):
+            await abandoned
+        await send(server, methods.KVS_APPLY, write('a"\n\u2028\udcff'))
+        await send(server, methods.KVS_APPLY, write("large", "", 500_000))
+        await send(server, methods.KVS_APPLY, write("tokens/" + cluster.initial_tokens["agent"]))
+        # This transaction is applied, and then fails because its response is too large.
+        ops = [
+            txn.TxnKVOp("set", write("big", size=700_000).dir_ent),
+            *[txn.TxnKVOp("get", DirEntry(key="big"))] * 120,
+        ]
+        ops.append(txn.TxnKVOp("set", DirEntry(key="last")))
+        assert await send(
+            server,
+            methods.TXN_APPLY,
+            txn.TxnRequest(token=ROOT, ops=[txn.TxnOp(kv=op) for op in ops]),
+        )
+    assert find_events(path, "unknown", object={"key": "abandoned"})
+    assert find_events(path, object={"key": 'a"\n\u2028\\udcff'})
+    assert find_events(path, object={"key": "tokens/<hidden>"})
+    assert find_events(path, "denied", request={"endpoint": "KVS.Apply"})
+    (padded,) = find_events(path, "unknown", object={"rpc": "Txn.Apply"})
+    assert padded["object"]["ops"][-1] == {"kv": {"op": "set", "key": "last"}}
+
+
+@with_primary
+async def test_a_denied_subscription_is_recorded(cluster: Cluster) -> None:
+    server = cluster.first
+    async with (
+        audited(server) as path,
+        connected(server.config.rpc_advertise, DirectDialer(server.tls)) as client,
+    ):
+        with pytest.raises(StatusError):
+            await client.receive(await client.subscribe(1, "web", "canary"))
+    assert find_events(path, "denied", auth={"accessor_id": "unknown"}, object={"name": "web"})
+    assert "canary" not in path.read_text()
+
+
+def test_no_part_of_a_secret_remains_where_a_name_is_cut() -> None:
+    redact = Redactor("", ROOT.__eq__, 1).redact
+    assert not [size for size in range(450, 600) if "aa" in redact("x" * size + ROOT + "x" * 99)]
