@@ -56,7 +56,7 @@ FIELDS: dict[type, str] = {
     txn.TxnSessionOp: "op=verb session.id",
     SessionRequest: "op session.id session.name session.node",
     SessionSpecificRequest: "id=session_id",
-    catalog.RegisterRequest: "node address service check checks",
+    catalog.RegisterRequest: "node node_id=id address service check checks",
     catalog.DeregisterRequest: "node service_id check_id",
     catalog.NodeService: "id name=service kind address port proxy.destination_service_name",
     catalog.HealthCheck: "id=check_id service_id status",

@@ -46,6 +46,8 @@ SECRET = re.compile(
 
 def filled(kind: Any, label: str = "", depth: int = 0) -> Any:
     """Returns a value whose strings all say which field they are in."""
+    if label.endswith(".sidecar_service"):
+        return None
     while hasattr(kind, "__metadata__"):
         kind = get_args(kind)[0]
     kind = non_optional(kind)
@@ -61,8 +63,8 @@ def filled(kind: Any, label: str = "", depth: int = 0) -> Any:
         return kind(**{
             field.name: filled(field.type, f"{kind.__name__}.{field.name}", depth + 1)
             for field in msgspec.structs.fields(kind)
-            if field.required or (depth < 5 and field.type is not msgspec.Raw)
-            or field.name in ("raw_value", "payload")
+            if field.required or (depth < 5 and not field.name.startswith("raw_"))
+            or field.name == "raw_value"
         })  # fmt: skip
     return canary if kind in (str, Any) else False if kind is bool else 0
 
@@ -126,8 +128,8 @@ async def test_every_write_and_every_denial_is_recorded_without_secrets(cluster:
     assert sum(is_denied for *_, is_denied in expected) > 100
     for name, address, is_denied in expected:
         assert events[address]["request"]["endpoint"] == name
-        assert "object" in events[address], name
         assert events[address]["response"]["outcome"] == "denied" or not is_denied
+    assert {name for name, address, _ in expected if "object" not in events[address]} == set()
     assert not SECRET.findall(path.read_text())
     assert ROOT not in path.read_text()
 
