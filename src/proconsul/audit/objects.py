@@ -186,4 +186,6 @@ async def stored(store: Store, method: Method, request: Any) -> dict[str, Any]:
                 token = store.acl.token_by_accessor(request.token_id).value
             case m.ACL_APPLY:
                 token = store.acl.token_by_secret(request.acl.id).value
+            case _:
+                pass
     return {} if token is None else {"accessor_id": token.accessor_id, **listed_fields(token)}

@@ -64,7 +64,6 @@ def of_error(error: BaseException) -> Outcome:
 
 def of_response(method: Method, request: Any, response: Any) -> Outcome:
     """Returns the outcome of an RPC that raised no error."""
-    is_applied = True
     match method:
         case m.TXN_APPLY | m.TXN_READ if response.errors:
             is_denied = any(DENIED.error in error.what for error in response.errors)
@@ -87,4 +86,6 @@ def of_response(method: Method, request: Any, response: Any) -> Outcome:
             is_applied = not response.refusals
         case m.FEDERATION_REMOVE:
             is_applied = not response.refusal
+        case _:
+            is_applied = True
     return SUCCESS if is_applied else NOT_APPLIED
