@@ -63,6 +63,7 @@ def root_causes(
             cut = cut if link.state is State.FAILS and blame.cuts_calls(fault) else ""
             symptoms.append(_Symptom(fault, _LINK, label, link.state, link.problem, link=cut))
     symptoms += (symptom for datacenter in datacenters for symptom in _of_whole(datacenter))
+    symptoms += _of_mesh(datacenters, links)
     parents: dict[str, str] = {}
 
     def root(fault: str) -> str:
@@ -111,11 +112,28 @@ def _of_whole(datacenter: rows.Datacenter) -> Iterator[_Symptom]:
         yield _Symptom(fault, blame.DATACENTER, "", datacenter.state, problem, link=cut)
 
 
+def _of_mesh(
+    datacenters: Sequence[rows.Datacenter], links: Sequence[rows.Link]
+) -> Iterator[_Symptom]:
+    """Without any gateway, the mesh loses its routes into a datacenter even if servers dial it directly."""
+    problems = {
+        datacenter.name: datacenter.gateways[0].problem
+        for datacenter in datacenters
+        if {gateway.state for gateway in datacenter.gateways} == {State.FAILS}
+    }
+    for link in links:
+        if link.state is State.WORKS and (problem := problems.get(link.to)):
+            fault, cut = problem.fault or f"{blame.GATEWAY}/{link.to}", f"{link.source}/{link.to}"
+            yield _Symptom(fault, _LINK, "", State.DEGRADED, problem, link=cut)
+
+
 def _consequences(
     home: str, primary: str, datacenters: Sequence[rows.Datacenter], symptoms: Sequence[_Symptom]
 ) -> Iterator[tuple[str, str]]:
     """Yields pairs of a fault and the fault that explains it. The first explanation counts."""
     cuts = {symptom.link: symptom.fault for symptom in symptoms if symptom.link}
+    keys, unrouted = f"{blame.GOSSIP_KEY}/", Cause.GATEWAY_ROUTES_NOTHING.value
+    without_servers = {symptom.fault for symptom in symptoms if symptom.problem.cause == unrouted}
     nodes: dict[str, set[str]] = {}
     for symptom in symptoms:
         nodes.setdefault(symptom.fault, set()).update(filter(None, [symptom.node]))
@@ -126,16 +144,24 @@ def _consequences(
         known = [fault for fault in (gateway, servers, certificate) if fault in nodes]
         if nodes.get(gateway) and nodes[gateway] <= nodes.get(servers, set()):
             yield gateway, servers  # they share a machine
-        for cause in filter(None, (cuts.get(f"{home}/{name}"), *known)):
-            yield vague, cause
+        elif gateway in without_servers and servers in nodes:
+            yield (gateway, servers) if nodes[servers] else (servers, gateway)
+        if cut := cuts.get(f"{home}/{name}") or (keys if keys in nodes else ""):
+            yield from ((vague, cut), (f"{_VIEW}/{name}", cut))
+        outgoing = (cuts.get(f"{name}/{other.name}") for other in datacenters)
+        yield from ((vague, cause) for cause in (*known, *outgoing) if cause)
         if cut := cuts.get(f"{name}/{primary}") or cuts.get(f"{name}/{name}"):
             yield f"{blame.REPLICATION}/{name}", cut
+    yield from _mutual_blame(cuts, nodes)
+
+
+def _mutual_blame(cuts: dict[str, str], nodes: dict[str, set[str]]) -> Iterator[tuple[str, str]]:
+    """If two datacenters blame each other, the one with a failed member is at fault, or else the network."""
     for link, fault in cuts.items():
         source, _, to = link.partition("/")
         back = cuts.get(f"{to}/{source}", "")
         blame_each_other = fault.endswith(f"/{to}") and back.endswith(f"/{source}")
         if source != to and blame_each_other and not nodes[fault]:
-            # Each blames the other. Either a member of the source is down, or the network between them.
             yield fault, back if nodes[back] else f"{_LINK}/{' and '.join(sorted((source, to)))}"
 
 

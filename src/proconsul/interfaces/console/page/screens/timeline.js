@@ -166,7 +166,7 @@ function lane(spans, period) {
     <div key=${laneOf(last)} class="lane">
       <span title=${last.Subject}>${marked(last.State, name)}</span>
       <div class="bar" aria-hidden="true">${spans.map((span) => span.State !== "removed" && bar(span, period))}</div>
-      <span class=${failures.length ? "down" : "muted"}>${failures.length ? duration(downMs / 1000) : "–"}</span>
+      <span class=${failures.length ? "down" : "muted"}>${failures.length ? duration(Math.ceil(downMs / 1000)) : "–"}</span>
     </div>`;
 }
 
@@ -202,7 +202,7 @@ function sentence(span) {
 
 /** @param {Span} span */
 function lasted({ fromMs, toMs, isOpen }) {
-  return duration((toMs - fromMs) / 1000) + (isOpen ? " so far" : "");
+  return duration(Math.ceil((toMs - fromMs) / 1000)) + (isOpen ? " so far" : "");
 }
 
 /** @param {number} atMs @param {Period} period */
