@@ -2,17 +2,23 @@
 BIN := .venv/bin
 PYTEST_JOBS ?= 2
 # Tests with whole agents wait more than they compute: more of them fit beside each other
-AGENT_JOBS ?= 3
+AGENT_JOBS ?= 4
 PEERS_PYTEST := $(BIN)/python -m pytest -q -p no:randomly
 BY_FILE := -n $(AGENT_JOBS) --dist loadfile --no-loadscope-reorder
+NOT_QUICK := slow or peer or netns
+IN_PARALLEL := -j2 --output-sync=target
+MAKEFLAGS += --no-print-directory
 CONSOLE := src/proconsul/interfaces/console
 NODE_BIN := .peers/console-tools/node_modules/.bin
 
 .PHONY: help setup demo test unit interop interop-current e2e soak fuzz explore sim lint lint-console format screenshots bench hold lock peers clean
+.PHONY: test-all test-rest lint-types lint-python coverage
 
 help:
 	@echo "make demo [ONCE=1]  federate two datacenters through Envoy gateways, and prove it"
-	@echo "make test           all tests and checks"
+	@echo "make test           linters, unit tests, simulations and one real federation; needs no root"
+	@echo "make test-all       also slow simulations, real Consul and other peers, and network namespaces; as root"
+	@echo "make coverage       branch coverage of the tests and their agents, into build/coverage"
 	@echo "make soak           longer proofs than CI has time for, over an hour"
 	@echo "make interop-current CONSUL=path   all roles and a rolling migration beside that Consul"
 	@echo "make setup          .venv with the locked dependencies (the others run it first)"
@@ -33,17 +39,29 @@ demo: setup
 	@scripts/get-network-tools
 	@$(BIN)/proconsul dev $(if $(ONCE),-once) $(ARGS)
 
-test: lint unit interop e2e
+# Needs neither root nor peers, and leaves nothing outside the checkout
+test: setup
+	@$(MAKE) $(IN_PARALLEL) lint-types lint-python
+	@$(MAKE) unit MARKS="not ($(NOT_QUICK))"
+
+test-all: test
+	@$(MAKE) test-rest
+
+# All that `test` leaves out. The slow simulations use the processor time that waiting agents leave
+test-rest: setup peers lint-console
+	@$(MAKE) -o peers $(IN_PARALLEL) interop unit MARKS="$(NOT_QUICK)" PYTEST_JOBS=0
+	@$(MAKE) -o peers e2e
 
 # The order of tests, Python's hashes and Hypothesis's examples are the same in every run.
-# EXPLORE=n derives others from n
+# EXPLORE=n derives others from n. Temporary files are not in the checkout, whose path may be too long for Unix sockets
 unit: setup
-	PYTHONHASHSEED=$(or $(EXPLORE),1) $(BIN)/python -m pytest -n $(PYTEST_JOBS) -q --timeout=300 \
-	  --randomly-seed=$(or $(EXPLORE),1) $(if $(EXPLORE),--hypothesis-seed=$(EXPLORE)) \
-	  --ignore=tests/interop --ignore=tests/e2e --ignore=tests/current $(ARGS)
+	@TMPDIR=$$(mktemp -d) && export TMPDIR && trap 'rm -rf "$$TMPDIR"' EXIT && trap 'exit 130' INT TERM && \
+	PYTHONHASHSEED=$(or $(EXPLORE),1) $(BIN)/python -m pytest -n $(PYTEST_JOBS) --dist worksteal -q --timeout=300 \
+	  --randomly-seed=$(or $(EXPLORE),1) $(if $(EXPLORE),--hypothesis-seed=$(EXPLORE)) --basetemp="$$TMPDIR/t" \
+	  -m "$(MARKS)" --ignore=tests/interop --ignore=tests/e2e --ignore=tests/current $(ARGS)
 
 interop: setup peers
-	$(PEERS_PYTEST) $(BY_FILE) --timeout=300 tests/interop $(ARGS)
+	$(PEERS_PYTEST) $(BY_FILE) --timeout=300 -m "not soak" tests/interop $(ARGS)
 
 # Beside the version of Consul that you run. The project does not ship one
 interop-current: setup peers
@@ -54,8 +72,8 @@ interop-current: setup peers
 
 # What measures time has the cores for itself, afterwards. Status 5: ARGS name no test of that kind
 e2e: setup peers
-	$(PEERS_PYTEST) $(BY_FILE) --timeout=300 -m "not alone" tests/e2e $(ARGS)$(if $(ARGS), || test $$? = 5)
-	$(PEERS_PYTEST) -p no:xdist -m alone tests/e2e $(ARGS)$(if $(ARGS), || test $$? = 5)
+	$(PEERS_PYTEST) $(BY_FILE) --timeout=300 -m "not alone and not soak" tests/e2e $(ARGS)$(if $(ARGS), || test $$? = 5)
+	$(PEERS_PYTEST) -p no:xdist -m "alone and not soak" tests/e2e $(ARGS)$(if $(ARGS), || test $$? = 5)
 
 # What CI has no time for: PostgreSQL under Patroni through failures of ours, what the tests of people's programs expect
 # tried on Consul itself, gossip of 500 members instead of 200, Raft in 5,000 simulated worlds, five minutes of fuzzing,
@@ -63,19 +81,30 @@ e2e: setup peers
 soak: PEERS_ARGS = --soak
 soak: setup peers
 	$(PEERS_PYTEST) -p no:xdist -raP tests/interop/soak_*.py tests/e2e/soak_*.py $(ARGS)
-	PROCONSUL_QUIET_MACHINE=1 $(PEERS_PYTEST) -p no:xdist $(patsubst %,tests/e2e/test_%.py,restarts blackhole \
-	  replaced_gateways gateways_change quorum_faults migration federation_migration mixed_deployments)
+	PROCONSUL_QUIET_MACHINE=1 $(PEERS_PYTEST) -p no:xdist --timeout=300 -m soak tests/interop tests/e2e
+	PROCONSUL_QUIET_MACHINE=1 $(PEERS_PYTEST) -p no:xdist -m "not soak" $(patsubst %,tests/e2e/test_%.py,restarts blackhole \
+	  replaced_gateways gateways_change quorum_faults federation_migration mixed_deployments)
 	PROCONSUL_PROGRAMS_ON=consul $(PEERS_PYTEST) -p no:xdist tests/interop/test_program_*.py
 	PROCONSUL_SIM_MEMBERS=500 $(BIN)/python -m pytest -p no:xdist -q tests/sim/test_gossip_sim.py
 	$(MAKE) unit EXPLORE=$(SEED)
 	$(MAKE) sim fuzz
+
+# Measuring slows the agents down, so tests of timing may fail. The report is written all the same
+SUITES ?= unit interop e2e
+coverage: export COVERAGE_FILE = $(CURDIR)/build/coverage/data
+coverage: setup
+	rm -rf build/coverage && mkdir -p build/coverage
+	-COVERAGE_PROCESS_START="$(CURDIR)/pyproject.toml" PYTHONPATH="$(CURDIR)/scripts/coverage" $(MAKE) -k $(SUITES)
+	$(BIN)/coverage combine -q
+	$(BIN)/coverage html -d build/coverage/html
+	$(BIN)/coverage report
 
 # All decoders, for so many seconds, with random seeds, which a failure shows; FUZZ_SEED=n repeats one
 SECONDS ?= 300
 fuzz: setup
 	FUZZ_SECONDS=$(SECONDS) $(BIN)/python -m pytest -p no:xdist -q tests/property/test_fuzz_decoders.py $(ARGS)
 
-# The generated tests of whole subsystems, which `make test` runs with fixed seeds. Each runs for SECONDS
+# The generated tests of whole subsystems, which `make test-all` runs with fixed seeds. Each runs for SECONDS
 explore: setup peers
 	FUZZ_SECONDS=$(SECONDS) $(PEERS_PYTEST) -p no:xdist tests/interop/test_command_fuzzer.py \
 	  tests/property/test_fuzz_wake_ups.py tests/property/test_replication_histories.py \
@@ -88,12 +117,16 @@ sim: setup
 	PROCONSUL_SIM_RUNS=$(RUNS) PROCONSUL_SIM_SEED=$(SEED) \
 	  $(BIN)/python -m pytest -n $(PYTEST_JOBS) -q tests/sim/test_raft_sim.py -k safety $(ARGS)
 
-lint: setup lint-console
+lint: lint-python lint-types lint-console
+
+lint-types: setup
+	$(BIN)/mypy
+
+lint-python: setup
 	@# Modules beside tests are imported by their bare name, so that name must be the only one
 	@! find tests -name '*.py' -printf '%f\n' | sort | uniq -d | grep -v '^__init__.py$$'
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
-	$(BIN)/mypy
 	$(BIN)/lint-imports --no-cache
 	$(BIN)/deptry src
 	$(BIN)/vulture

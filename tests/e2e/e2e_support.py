@@ -9,6 +9,7 @@ import ssl
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import quote
 
@@ -256,3 +257,16 @@ def nothing_exchanged(world: World) -> None:
     assert not any(counts.get(chain) for counts in counters.values() for chain in forbidden), (
         counters
     )
+
+
+def agents_in(directory: Path) -> list[str]:
+    """Processes whose command line names the directory."""
+    found = []
+    for entry in Path("/proc").glob("[0-9]*/cmdline"):
+        try:
+            text = entry.read_bytes().replace(b"\0", b" ").decode(errors="replace")
+        except OSError:
+            continue
+        if str(directory) in text and "dev" not in text.split():
+            found.append(text)
+    return found

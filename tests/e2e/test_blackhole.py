@@ -43,7 +43,7 @@ def _healed(world: World, _limit: float) -> None:
     proof.whole(world, HEALED_S)
 
 
-@pytest.mark.parametrize("side", ["LAN", "WAN"])
+@pytest.mark.parametrize("side", [pytest.param("LAN", marks=pytest.mark.soak), "WAN"])
 @pytest.mark.parametrize("direction", ["in", "out"])
 def test_one_of_three_blackholes(world: World, direction: str, side: str) -> None:
     network = world.network

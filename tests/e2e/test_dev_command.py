@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import signal
 import subprocess
 import sys
@@ -10,7 +9,7 @@ import urllib.request
 from pathlib import Path
 
 import pytest
-from e2e_support import settles
+from e2e_support import agents_in, settles
 
 from proconsul.testing import peers
 from proconsul.testing.datacenters import netns
@@ -18,41 +17,12 @@ from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer]
 _DEV = [sys.executable, "-m", "proconsul.cli.main", "dev"]
-_README = (Path(__file__).parents[2] / "README.md").read_text(encoding="utf-8")
 
 
 def _namespaces_of(pid: int) -> list[str]:
     return [
         line for line in netns.run(["ip", "netns", "list"]).split() if line.startswith(f"pc{pid}-")
     ]
-
-
-def _agents_in(directory: Path) -> list[str]:
-    """Processes whose command line names the directory."""
-    found = []
-    for entry in Path("/proc").glob("[0-9]*/cmdline"):
-        try:
-            text = entry.read_bytes().replace(b"\0", b" ").decode(errors="replace")
-        except OSError:
-            continue
-        if str(directory) in text and "dev" not in text.split():
-            found.append(text)
-    return found
-
-
-def test_once_over_loopback_needs_no_root_and_proves_at_socket_level(tmp_path: Path) -> None:
-    peers.envoy()
-    argv = [*_DEV, "-once", "-loopback", "-dir", str(tmp_path)]
-    done = subprocess.run(argv, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert "at socket level" in done.stdout
-    assert "0 directly to servers of others" in done.stdout
-    assert "web -> sidecar -> dc1-g1 -> dc2-g1 -> sidecar -> api-in-dc2" in done.stdout
-    assert "api-in-dc1 answers" in done.stdout
-    shown = re.findall(r"(?m)^ +[\d.]+ s  (.+)", _README)
-    assert shown
-    assert [line for line in shown if line not in done.stdout] == []
-    assert not _agents_in(tmp_path)
 
 
 def test_stays_up_publishes_http_and_ends_on_interrupt(tmp_path: Path) -> None:
@@ -82,7 +52,7 @@ def test_stays_up_publishes_http_and_ends_on_interrupt(tmp_path: Path) -> None:
         assert process.wait(WAIT_TIMEOUT_S) == 0, rest
     assert "no process, no namespace is left" in rest
     assert not _namespaces_of(process.pid)
-    assert not _agents_in(tmp_path)
+    assert not agents_in(tmp_path)
 
 
 def test_ends_cleanly_when_nobody_reads_any_more(tmp_path: Path) -> None:
@@ -96,7 +66,7 @@ def test_ends_cleanly_when_nobody_reads_any_more(tmp_path: Path) -> None:
     with process.stderr as complaints:
         assert complaints.read() == ""
     assert process.wait(WAIT_TIMEOUT_S) == 0
-    assert not _agents_in(tmp_path)
+    assert not agents_in(tmp_path)
 
 
 def test_what_a_killed_world_leaves_the_next_one_removes(tmp_path: Path) -> None:
@@ -116,7 +86,7 @@ def test_what_a_killed_world_leaves_the_next_one_removes(tmp_path: Path) -> None
 
     def nothing_is_left() -> None:
         assert not _namespaces_of(process.pid)
-        assert not _agents_in(tmp_path), "programs outlived the world that started them"
+        assert not agents_in(tmp_path), "programs outlived the world that started them"
 
     settles(nothing_is_left)
 

@@ -31,7 +31,7 @@ from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.datacenters.world import World
 from proconsul.testing.worlds import Worlds
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.soak, pytest.mark.timeout(900)]
 
 CONFIG = {
     "performance": {"raft_multiplier": 1, "leave_drain_time": "1s"},

@@ -130,7 +130,10 @@ async def _run(quorums: Sequence[Quorum], steps: Sequence[Step]) -> None:
 
 
 @pytest.mark.alone
-@pytest.mark.parametrize(("servers", "clients", "steps"), [(3, 2, _ONE), (5, 0, _TWO)])
+@pytest.mark.parametrize(
+    ("servers", "clients", "steps"),
+    [(3, 2, _ONE), pytest.param(5, 0, _TWO, marks=pytest.mark.soak)],
+)
 def test_nothing_is_lost_and_writes_go_on(
     worlds: Worlds, servers: int, clients: int, steps: Sequence[Step]
 ) -> None:
@@ -190,6 +193,7 @@ def test_a_leader_that_goes_costs_no_election(worlds: Worlds, how: str) -> None:
         assert_linearizable(load.history)
 
 
+@pytest.mark.soak
 def test_a_follower_that_was_cut_off_for_25_s_does_not_depose_the_leader(worlds: Worlds) -> None:
     with worlds(WITH_DEFAULTS) as world:
         load, faults = Load(world, random.Random(0)), Faults(world)

@@ -10,7 +10,7 @@ from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
 from proconsul.testing.worlds import Worlds
 
-pytestmark = [pytest.mark.netns, pytest.mark.peer]
+pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.soak]
 
 
 def test_three_datacenters(worlds: Worlds) -> None:

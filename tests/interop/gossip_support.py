@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import json
 import os
-import shutil
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
@@ -17,6 +16,7 @@ from proconsul.gossip.core.memberlist import Keyring, MemberlistConfig
 from proconsul.gossip.core.serf import MemberStatus, QueryEvent, SerfConfig
 from proconsul.gossip.pool import GossipPool, PoolEvent
 from proconsul.gossip.transport import SocketTransport
+from proconsul.testing import peers
 from proconsul.testing.ports import free_ports
 
 DEADLINE_S = 60.0
@@ -28,14 +28,6 @@ def consul_binary() -> str:
     path = os.environ.get("PROCONSUL_CONSUL_BIN", str(default))
     if not Path(path).exists():
         pytest.skip(f"no real Consul at {path}: set PROCONSUL_CONSUL_BIN")
-    return path
-
-
-def serf_binary() -> str:
-    """Real Serf's path; skips the test if it is not there."""
-    path = shutil.which("serf")
-    if path is None:
-        pytest.skip("no serf in PATH")
     return path
 
 
@@ -91,7 +83,7 @@ class SerfAgent:
     @contextlib.asynccontextmanager
     async def running(self, *arguments: str) -> AsyncIterator[asyncio.subprocess.Process]:
         command = [
-            serf_binary(), "agent", f"-node={self.name}", f"-bind={self.address}",
+            peers.serf(), "agent", f"-node={self.name}", f"-bind={self.address}",
             f"-rpc-addr=127.0.0.1:{self.rpc_port}", "-log-level=debug", "-profile=local",
             *self._arguments, *arguments,
         ]  # fmt: skip
@@ -108,7 +100,7 @@ class SerfAgent:
         return True
 
     async def cli(self, command: str, *arguments: str) -> str:
-        return await run(serf_binary(), command, f"-rpc-addr=127.0.0.1:{self.rpc_port}", *arguments)
+        return await run(peers.serf(), command, f"-rpc-addr=127.0.0.1:{self.rpc_port}", *arguments)
 
     async def members(self) -> dict[str, dict[str, Any]]:
         listed = json.loads(await self.cli("members", "-format=json"))

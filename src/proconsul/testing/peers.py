@@ -21,6 +21,7 @@ _AXE = Path(".peers/console-tools/node_modules/axe-core/axe.min.js")
 _CONSUL = Path(".peers/root/usr/bin/consul")
 _PROMETHEUS = Path(".peers/root/usr/bin/prometheus")
 _CONDA = Path(".peers/conda")
+_DAEMONS = Path(".peers/daemons")
 _PROGRAMS = Path(".peers/programs")
 
 
@@ -128,25 +129,25 @@ def axe() -> Path:
 
 def postgresql() -> Path:
     """Returns the directory of PostgreSQL's programs, from Debian's package or from the path."""
-    found = [Path(initdb) for initdb in Path("/usr/lib/postgresql").glob("*/bin/initdb")]
-    if on_path := shutil.which("initdb"):
-        found.append(Path(on_path))
-    return found[0].parent if found else missing("no initdb: apt-get install postgresql")
+    for root in (*_fetch(_DAEMONS), Path("/")):
+        for initdb in root.glob("usr/lib/postgresql/*/bin/initdb"):
+            return initdb.parent
+    return Path(_daemon("bin/initdb")).parent
 
 
 def serf() -> str:
     """Returns the path of Debian's Serf."""
-    return shutil.which("serf") or missing("no serf: apt-get install serf")
+    return _daemon("bin/serf")
 
 
 def promtool() -> str:
     """Returns the path of the program that evaluates rules for Prometheus."""
-    return shutil.which("promtool") or missing("no promtool: apt-get install prometheus")
+    return _daemon("bin/promtool")
 
 
 def unbound() -> str:
     """Returns the path of the resolver Unbound."""
-    return shutil.which("unbound") or missing("no unbound: apt-get install unbound")
+    return _daemon("sbin/unbound")
 
 
 def envoy() -> str:
@@ -163,6 +164,15 @@ def namespaces() -> None:
         if os.environ.get("CI"):
             pytest.fail(f"no network namespaces: {reason}")
         pytest.skip(f"no network namespaces: {reason}")
+
+
+def _daemon(path: str) -> str:
+    """Returns a program that scripts/get-daemons has unpacked below `usr`, or else the machine's own."""
+    for unpacked in _fetch(_DAEMONS / "usr" / path):
+        if unpacked.exists():
+            return str(unpacked)
+    name = Path(path).name
+    return shutil.which(name) or missing(f"no {name}: run scripts/get-daemons")
 
 
 def _from_conda(name: str) -> Path:

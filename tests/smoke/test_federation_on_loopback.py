@@ -1,0 +1,31 @@
+"""The real federation of `make test`: two datacenters with Envoy gateways and sidecars.
+
+It is never skipped, because Envoy is a locked dependency and loopback addresses need no root.
+"""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from e2e_support import agents_in
+
+_README = (Path(__file__).parents[2] / "README.md").read_text(encoding="utf-8")
+
+
+@pytest.mark.timeout(300)
+def test_once_over_loopback_needs_no_root_and_proves_at_socket_level(tmp_path: Path) -> None:
+    argv = [sys.executable, "-m", "proconsul", "dev", "-once", "-loopback", "-dir", str(tmp_path)]
+    done = subprocess.run(argv, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "at socket level" in done.stdout
+    assert "0 directly to servers of others" in done.stdout
+    assert "web -> sidecar -> dc1-g1 -> dc2-g1 -> sidecar -> api-in-dc2" in done.stdout
+    assert "api-in-dc1 answers" in done.stdout
+    shown = re.findall(r"(?m)^ +[\d.]+ s  (.+)", _README)
+    assert shown
+    assert [line for line in shown if line not in done.stdout] == []
+    assert not agents_in(tmp_path)
