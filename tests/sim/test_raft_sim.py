@@ -17,10 +17,11 @@ RUNS = int(os.environ.get("PROCONSUL_SIM_RUNS", "400"))
 BASE_SEED = int(os.environ.get("PROCONSUL_SIM_SEED", "20260"))
 VIRTUAL_S = 30.0
 TESTS = min(20, RUNS)
+PARTS = [pytest.param(part, marks=pytest.mark.slow if part >= 2 else ()) for part in range(TESTS)]
 
 
 @pytest.mark.timeout(300 + 10 * RUNS // TESTS)
-@pytest.mark.parametrize("part", range(TESTS))
+@pytest.mark.parametrize("part", PARTS)
 def test_safety_under_faults(part: int) -> None:
     seeds = range(BASE_SEED + part, BASE_SEED + RUNS, TESTS)
     print(f"seeds {seeds}")

@@ -59,4 +59,5 @@ def test_make_test_has_a_federation_and_needs_neither_peers_nor_root() -> None:
 def test_every_file_with_tests_has_a_name_that_is_collected() -> None:
     soak = {path for folder in WITH_PEERS for path in ROOT.glob(f"tests/{folder}/soak_*.py")}
     others = {path for path in ROOT.glob("tests/**/*.py") if not path.match("test_*")} - soak
+    others -= set(ROOT.glob("tests/golden/*/record_*.py"))  # run by hand, to rewrite recordings
     assert [path for path in others if b"\ndef test_" in path.read_bytes()] == []

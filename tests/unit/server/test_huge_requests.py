@@ -127,6 +127,7 @@ def requests(method: Method, token: str, **sizes: Any) -> Iterator[tuple[str, by
             yield path, encode(request)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_no_large_field_of_an_anonymous_request_reaches_the_log(
     caplog: pytest.LogCaptureFixture,
