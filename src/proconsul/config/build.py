@@ -141,6 +141,10 @@ class Builder:
             grpc_keepalive_timeout_s=self._positive("performance.grpc_keepalive_timeout"),
             rpc_protocol=get("protocol") or self._defaults.get("protocol"),
             coordinate_update_period_s=0.1 if self._dev else defaults.COORDINATE_UPDATE_S,
+            # Files may have these keys, but cannot change them (`schema.FIXED`).
+            ae_interval_s=defaults.ANTI_ENTROPY_S,
+            sync_coordinate_interval_min_s=defaults.COORDINATE_MIN_S,
+            sync_coordinate_rate_target=defaults.COORDINATE_RATE,
             enable_ui=bool(ui_dir) or self._either("ui_config.enabled", "ui", default=self._dev),
             ui_content_path=f"/{ui_path.strip('/')}/",
             ui_dir=ui_dir,
