@@ -157,6 +157,7 @@ references: setup
 	$(BIN)/python -m scripts.references
 
 screenshots: setup peers
+	$(BIN)/python -m pytest -q tests/e2e/soak_traffic.py
 	$(BIN)/python tests/e2e/console_screenshots.py
 
 bench: setup peers

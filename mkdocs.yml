@@ -64,6 +64,7 @@ nav:
           - Everyday operation: operating.md
           - Schedule and restore snapshots: snapshots.md
           - Use the console: console.md
+          - See the traffic between services: traffic.md
           - Migrate from Consul: migrating.md
       - Runbooks:
           - Lost quorum: runbooks/lost-quorum.md

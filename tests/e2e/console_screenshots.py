@@ -25,6 +25,7 @@ DOCUMENTED = (
     "path-test",
     "what-if",
     "service",
+    "traffic",
     "servers-dark",
 )
 

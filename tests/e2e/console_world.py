@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import json
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any
 
@@ -78,6 +79,22 @@ def register_many(api: Api, total: int) -> None:
             service = {"ID": name, "Service": name, "Tags": [f"team-{number % 40}", "v1"]}
             operations.append({"Service": {"Verb": "set", "Node": node, "Service": service}})
         api.put("/v1/txn", operations)
+
+
+def register_callers(api: Api, total: int) -> None:
+    """Registers the sidecars of `team-000` and so on. Each calls three of them, which makes cycles."""
+    node, registrations = {"Node": "teams", "Address": "10.9.0.2"}, []
+    for number in range(total):
+        name = f"team-{number:03}"
+        upstreams = [
+            {"DestinationName": f"team-{(3 * number + at) % total:03}", "LocalBindPort": 9000 + at}
+            for at in range(3)
+        ]
+        proxy = {"DestinationServiceName": name, "Upstreams": upstreams}
+        sidecar = {"Service": f"{name}-proxy", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy}
+        registrations += [{**node, "Service": row} for row in ({"Service": name}, sidecar)]
+    with ThreadPoolExecutor(16) as pool:
+        list(pool.map(partial(api.put, "/v1/catalog/register"), registrations))
 
 
 def _all_works(api: Api) -> None:

@@ -7,11 +7,20 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from functools import partial
 from urllib.parse import quote
 
 import pytest
 from console_browser import PHONE, Console, chromium, tab
-from console_world import register_many, shop, token_with
+from console_traffic import (
+    await_scrape,
+    connect_console,
+    forget_samples,
+    scraped_service,
+    shows_call,
+    start_prometheus,
+)
+from console_world import register_callers, register_many, shop, token_with
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from e2e_support import status_shows
@@ -19,11 +28,15 @@ from issuer_support import Issuer
 from playwright.sync_api import Browser, expect
 
 from proconsul.testing import peers
+from proconsul.testing.datacenters.mesh import Mesh, upstream
 from proconsul.testing.worlds import Api, World
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(400)]
 
 HOSTILE = "\"'><img src=x onerror=alert(1)><script>alert(2)</script>${3}`#?%&"
+OVERLAPS = """[...document.querySelectorAll(".graph a rect")].map((box) => box.getBoundingClientRect())
+  .filter((a, at, all) => all.slice(0, at).some((b) =>
+    a.left < b.right && b.left < a.right && a.top < b.bottom && b.top < a.bottom)).length"""
 VIOLATIONS = """async (rules) => {
   const { violations } = await axe.run({ runOnly: rules, resultTypes: ["violations"] });
   return violations.map(({ id, nodes }) => `${id}: ${nodes[0].html} ${nodes[0].failureSummary}`);
@@ -330,6 +343,120 @@ def test_hostile_names_stay_text(console: Console, api: Api) -> None:
     expect(console.page.get_by_label("Value")).to_have_value('"the right key"')
 
 
+@pytest.mark.parametrize(
+    "name",
+    [
+        "..",
+        *(
+            pytest.param(name, marks=pytest.mark.soak)
+            for name in (".", "__proto__", "/a/../..\\?#%2e")
+        ),
+    ],
+)
+def test_a_name_never_leads_to_another_object(console: Console, api: Api, name: str) -> None:
+    service = {"Service": name, "Port": 666}
+    api.put("/v1/catalog/register", {"Node": name, "Address": "10.6.6.7", "Service": service})
+    api.put("/v1/config", {"Kind": "service-defaults", "Name": name})
+    api.put("/v1/txn", [{"KV": {"Verb": "set", "Key": name, "Flags": 666}}])
+    for address, text in (
+        ("services?service=", "10.6.6.7:666"),
+        ("nodes?node=", "Network distance"),
+        ("keys?key=", "Flags 666"),
+        ("config-entries?kind=service-defaults&name=", "First choice"),
+    ):
+        console.visit(address + quote(name, safe=""))
+        console.shows(text)
+    expect(console.page.get_by_role("heading", name=name, exact=True)).to_be_visible()
+    console.press("Delete")
+    console.submit("Delete")
+    assert name not in [entry["Name"] for entry in api.get("/v1/config/service-defaults")]
+
+
+def test_config_entries_are_counted_and_open_on_a_kind_that_has_some(
+    browser: Browser, world: World, api: Api
+) -> None:
+    api.put("/v1/config", {"Kind": "service-resolver", "Name": "lonely"})
+    secret = token_with(api, "lonely", 'service "lonely" { policy = "read" }')
+    with tab(browser, world.url(world.servers()[0]), secret) as console:
+        console.visit("config-entries")
+        expect(console.page.get_by_role("button", pressed=True)).to_have_text("Service resolver 1")
+        console.shows("Service defaults 0")
+
+
+def test_tokens_are_sorted(console: Console, api: Api) -> None:
+    names = ["sorted 2", "Sorted 10", "sorted a", "Sorted B", "sorted c"]
+    for name in reversed(names):
+        api.put("/v1/acl/token", {"Description": name})
+    console.visit("tokens?q=sorted")
+    expect(console.page.locator("tbody a")).to_have_text(names)
+
+
+def test_the_graph_shows_known_traffic_where_it_goes(browser: Browser, world: World) -> None:
+    mesh, (here, there, _) = Mesh(world), world.gateways()
+    prometheus = start_prometheus(mesh, here)
+    mesh.intention("kiosk", "*", "allow")
+    for name in ("quotes", "kiosk", "retired", "absent"):
+        mesh.configure("service-defaults", name, Protocol="http")
+    mesh.configure("service-resolver", "retired", Failover={"*": {"Service": "kiosk"}})
+    for name in ("quotes", "archive"):
+        mesh.configure("service-resolver", name, Failover={"*": {"Datacenters": ["virginia"]}})
+        mesh.service(there, name)
+    upstreams = map(upstream, ("quotes", "archive", "retired", "absent"))
+    kiosk = scraped_service(mesh, here, "kiosk", *upstreams)
+    connect_console(mesh, here)
+
+    def send(name: str, times: int, status: int = 200, delay_ms: int = 0) -> None:
+        headers = {"x-respond-status": str(status), "x-respond-after-ms": str(delay_ms)}
+        for _ in range(times):
+            kiosk.upstreams[name].request("GET", "/", headers=headers)
+
+    # Prometheus must have seen each counter before the traffic that is to be measured.
+    for name, instance in (("quotes", "quotes"), ("archive", "archive"), ("retired", "kiosk")):
+        kiosk.reaches(name, instance)
+    for name, status in (("quotes", 500), ("quotes", 404), ("absent", 200)):
+        send(name, 1, status)
+    kiosk.admin.api.post("/reset_counters", None)
+    await_scrape(mesh, here, "count(envoy_cluster_zone_upstream_rq_xx == 0) >= 4")
+    await_scrape(mesh, here, 'count(envoy_cluster_zone_upstream_rq_time_bucket{le="1"}) >= 2')
+    forget_samples(mesh, here)
+    await_scrape(mesh, here, "envoy_cluster_zone_upstream_rq_xx")
+    for status, times in ((200, 39), (404, 6), (500, 15)):
+        send("quotes", times, status)
+    send("archive", 30)
+    send("retired", 3, delay_ms=260)
+    send("absent", 3)
+    with tab(browser, world.url(here), world.spec.acl.master) as console:
+        console.visit("traffic?service=kiosk&period=5m")
+        shows = partial(shows_call, console, "kiosk frankfurt")
+        # 60 requests in 300 s. Prometheus extrapolates a young counter by up to a scrape.
+        shows("quotes virginia", Rate=(0.2, 0.25), Errors="25%", **{"4xx": "10%"})
+        shows("quotes frankfurt", State="Skipped")
+        shows("archive virginia", Rate=(0.1, 0.125), Errors="0%", State="Failover")
+        shows("archive frankfurt", State="Skipped")
+        shows("kiosk frankfurt", p50=(250, 1000), State="Failover")
+        shows("absent frankfurt", Errors="100%")
+        console.page.evaluate(peers.axe().read_text())
+        console.page.emulate_media(color_scheme="dark")
+        console.evaluates(VIOLATIONS, [], argument=["wcag2a", "wcag2aa"])
+        prometheus.kill()
+        shows("quotes virginia", Rate="", State="Failover")
+        console.shows("Prometheus cannot be queried")
+    mesh.remove(kiosk)
+
+
+@pytest.mark.soak
+def test_the_graph_of_300_services_stays_legible(console: Console, api: Api) -> None:
+    register_callers(api, 300)
+    console.visit("traffic?q=team-")
+    console.shows("30 worst and busiest of 900 calls")
+    console.shows("need Prometheus")
+    console.evaluates(OVERLAPS, 0)
+    console.page.locator(".site", has_text="team-001").press("Enter")
+    expect(console.page.locator(".call")).to_have_count(6)
+    console.evaluates(OVERLAPS, 0)
+    api.put("/v1/catalog/deregister", {"Node": "teams"})
+
+
 def test_a_node_shows_its_distance_to_others(console: Console, api: Api) -> None:
     for node, position_s in (("frankfurt-app1", 0.0), ("frankfurt-app2", 0.04)):
         coordinate = {"Vec": [position_s, *[0.0] * 7], "Height": 0.001, "Error": 0.1}
@@ -381,6 +508,7 @@ def test_a_killed_gateway_turns_red_and_old_responses_show_their_age(
     console.visit("nodes?dc=singapore")
     console.shows("Datacenter singapore does not answer")
     console.shows("You see the answer from")
+    console.shows("Test the path to singapore")
     console.shows("singapore-app1")
 
 

@@ -359,7 +359,7 @@ class _Process:
             self._secure.reload(new.tls_https)
         logs.set_level(new.log.level)
         if self._http is not None:
-            self._http.limit(new)
+            self._http.reload(new)
         core.limit.change(new.limits.rpc_rate, new.limits.rpc_max_burst)
         core.limit_others(new.limits.rpc_max_conns_per_client, build.request_limits(new))
         core.schedule_snapshots(new.snapshot_agent)

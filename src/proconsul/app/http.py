@@ -40,9 +40,11 @@ class HttpInterface:
     ) -> None:
         """Watches run in `scope`."""
         self._config, self._secure = config, secure
+        self._ui_metrics = config.ui_metrics
         settings = replace(
             http_config(config, lambda: agent.tokens.default),
             primary_datacenter=lambda: agent.settings.identity.primary_datacenter,
+            ui_metrics=lambda: self._ui_metrics,
         )
         api = build_api(agent, settings, *_console_routes(config))
         self._api, self._scope = api, scope
@@ -86,8 +88,9 @@ class HttpInterface:
             self._watches.run(plans)
         self._is_reload = True
 
-    def limit(self, config: AgentConfig) -> None:
-        """Take over the limits of another configuration."""
+    def reload(self, config: AgentConfig) -> None:
+        """Take over the limits and the metrics proxy of another configuration."""
+        self._ui_metrics = config.ui_metrics
         self._server.limits = _limits(config)
 
     async def aclose(self) -> None:

@@ -9,6 +9,7 @@ import http.client
 import io
 import json
 import os
+import re
 import socket
 from collections.abc import Iterator, Mapping
 from contextlib import closing, suppress
@@ -296,6 +297,8 @@ class Client:
     @staticmethod
     def _target(path: str, query: dict[str, Any]) -> str:
         target = quote(path, safe="/-_.~!$&'()*+,;=:@")
+        # Unescaped, a name like ".." would lead to another endpoint.
+        target = re.sub(r"/\.(?=\.?(/|$))", "/%2E", target)
         # Only if escaped, these remain part of a name or key. Otherwise agents remove them from the path.
         target = target.replace("//", "/%2F").replace("/.", "/%2E")
         return target + "?" + urlencode(sorted(query.items()), doseq=True) if query else target

@@ -19,6 +19,7 @@ from proconsul.config import (
     snapshot_agent,
     sockaddr,
     tls,
+    ui_metrics,
 )
 from proconsul.config.addresses import AddressBuilder
 from proconsul.config.decode import Tree
@@ -148,6 +149,7 @@ class Builder:
             enable_ui=bool(ui_dir) or self._either("ui_config.enabled", "ui", default=self._dev),
             ui_content_path=f"/{ui_path.strip('/')}/",
             ui_dir=ui_dir,
+            ui_metrics=ui_metrics.build(self._m),
             raft=self._raft(),
             gossip_lan=section(model.GossipTuning, get("gossip_lan").get),
             gossip_wan=section(model.GossipTuning, get("gossip_wan").get),

@@ -365,6 +365,24 @@ class Checks(Section, frozen=True):
     reap_interval_s: float = 30.0
 
 
+class UiMetrics(Section, frozen=True):
+    """`ui_config.metrics_provider` and `ui_config.metrics_proxy`."""
+
+    hidden: ClassVar[frozenset[str]] = frozenset({"add_headers"})
+
+    provider: str = ""
+    base_url: str = ""
+    """It has no slash at its end. If it is empty, the proxy is off."""
+    add_headers: Mapping[str, str] = {}
+    """The names are in lower case."""
+    path_allowlist: tuple[str, ...] = ()
+    """Whole paths on the backend. If it is empty, all paths below `base_url` are allowed."""
+
+    @property
+    def has_prometheus(self) -> bool:
+        return self.provider == "prometheus" and bool(self.base_url)
+
+
 class AgentConfig(Section, frozen=True, kw_only=True):
     """All settings of an agent. `config.load.load_config` creates it."""
 
@@ -424,6 +442,7 @@ class AgentConfig(Section, frozen=True, kw_only=True):
     """It begins and ends with a slash."""
     ui_dir: str
     """Files that are served instead of the console. If it is set, so is `enable_ui`."""
+    ui_metrics: UiMetrics
     pid_file: str
     tls: Tls
     """TLS between agents."""

@@ -24,6 +24,7 @@ _RELOADABLE = frozenset(
         "snapshot_agent",
         "tls",
         "tls_https",
+        "ui_metrics",
         "watches",
         *(f"dns.{name}" for name in Dns.__struct_fields__ if name not in {"domain", "alt_domain"}),
     }

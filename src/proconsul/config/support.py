@@ -36,7 +36,7 @@ UNSUPPORTED: dict[str, str] = {
 }
 """Keys that are refused if they request something, with the remedy."""
 
-_CONSOLE = "the console shows only the metrics of the servers"
+_CONSOLE = "the console has only its built-in provider for Prometheus"
 _METRIC_NAMES = "metrics have the names of Consul 1.8"
 _VOTES = "a feature of Consul Enterprise: every server has a vote"
 _UPGRADES = "a feature of Consul Enterprise: autopilot treats all servers alike"
@@ -47,10 +47,8 @@ _SNAPSHOT_AGENT = (
 )  # fmt: skip
 
 WITHOUT_EFFECT: dict[str, str] = {
-    "ui_config.metrics_provider": _CONSOLE,
     "ui_config.metrics_provider_files": _CONSOLE,
     "ui_config.metrics_provider_options_json": _CONSOLE,
-    "ui_config.metrics_proxy": _CONSOLE,
     "ui_config.dashboard_url_templates": "the console has no links to dashboards",
     "license_path": "no licence is needed",
     "peering": "datacenters are connected by WAN federation, not by cluster peering",

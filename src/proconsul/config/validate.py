@@ -14,7 +14,7 @@ from collections.abc import Iterable
 
 from proconsul.config import agent_ca, auto_config, auto_encrypt, tls
 from proconsul.config.merge import Merged
-from proconsul.config.model import AgentConfig, ListenAddress
+from proconsul.config.model import AgentConfig, ListenAddress, UiMetrics
 from proconsul.config.providers import check_providers
 from proconsul.domain.validate import check_node_meta, is_uuid
 from proconsul.runtime.open_files import AGENT_FILES, possible_open_files
@@ -68,6 +68,13 @@ class _Rules:
             f"ui-content-path cannot have 'v[0-9]'. received: {path}",
             "Use a path outside the HTTP API, such as /console/",
         )  # fmt: skip
+        metrics = self.c.ui_metrics
+        is_complete = self.c.enable_ui and (metrics.has_prometheus or self.c.ui_dir)
+        if metrics != UiMetrics() and not is_complete:
+            self.warn(
+                "The console shows no traffic: that needs ui_config.enabled,"
+                ' ui_config.metrics_provider = "prometheus" and ui_config.metrics_proxy.base_url'
+            )
 
     def identity(self) -> None:
         c = self.c

@@ -33,6 +33,8 @@ class Priority(Struct, frozen=True):
 
     endpoints: tuple[ClusterEndpoint, ...]
     datacenter: str = ""
+    zone: str = ""
+    """If it is set, Envoy counts the HTTP responses of these endpoints under this name, too."""
 
 
 @lru_cache(maxsize=32)  # the proxies of one agent often have the same upstreams
@@ -45,7 +47,8 @@ def assignment(cluster: str, priorities: tuple[Priority, ...]) -> tuple[XdsResou
     message.policy.overprovisioning_factor.value = OVERPROVISIONING_PERCENT
     members = []
     for number, priority in enumerate(priorities):
-        group = message.endpoints.add(priority=number, locality={"region": priority.datacenter})
+        locality = {"region": priority.datacenter, "zone": priority.zone}
+        group = message.endpoints.add(priority=number, locality=locality)
         members.append(group.lb_endpoints)
     # Filling one message and copying it is several times faster than making a new one.
     member = endpoint_components_pb2.LbEndpoint()

@@ -3,16 +3,21 @@
 Clusters have the names that Consul gives them (agent/xds/clusters.go), since dashboards use these. Consul
 fails over only when the catalog reports that no instance is healthy, which a dead datacenter never does.
 Here, Envoy knows all targets in advance, and moves on as soon as a connection fails.
+
+Statistics say which target got the calls. For HTTP, each target is a zone. Envoy has no statistics by zone
+for TCP, so there the statistics of a cluster are named after its target.
 """
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 from envoy.config.cluster.v3 import cluster_pb2
 from envoy.extensions.clusters.aggregate.v3 import cluster_pb2 as aggregate_pb2
 from msgspec import Struct
+from msgspec.structs import replace
 
 from proconsul.domain.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.discovery_chain.compile import CONNECT_TIMEOUT_NS
@@ -62,6 +67,8 @@ class UpstreamTarget(Struct, frozen=True):
     """The same identity in the other trusted trust domains."""
     round_trip_ms: int = 0
     """0 if it is not known."""
+    failover_id: str = ""
+    """Its ID in the chain. `_stages` sets it for the targets of a resolver that fails over."""
 
     @property
     def is_healthy(self) -> bool:
@@ -89,6 +96,8 @@ class _Cluster(Struct, frozen=True):
     """The settings of one cluster."""
 
     name: str
+    statistics: str
+    """The name of its statistics, or "" for `name`."""
     source: str
     sni: str
     identities: tuple[str, ...]
@@ -131,9 +140,13 @@ def _stages(upstream: ResolvedUpstream, resolver: DiscoveryResolver) -> list[lis
     """
     order = failover_order(resolver)
     unreachable = (resolver.failover and resolver.failover.unreachable) or ()
-    targets = [upstream.targets[key] for key in order if key not in unreachable]
-    if not any(target.is_healthy for target in targets):
-        targets = [upstream.targets[key].last_resort or upstream.targets[key] for key in order]
+    chosen = {key: upstream.targets[key] for key in order if key not in unreachable}
+    if not any(target.is_healthy for target in chosen.values()):
+        chosen = {key: upstream.targets[key].last_resort or upstream.targets[key] for key in order}
+    targets = [
+        replace(target, failover_id=key) if resolver.failover else target
+        for key, target in chosen.items()
+    ]
     if not any(target.is_routed_by_sni for target in targets):
         return [targets]
     return [[target] for target in targets]
@@ -155,6 +168,7 @@ def _add_stage(
     hurried_s = max(FAILOVER_TIMEOUT_S, *(4 * target.round_trip_ms / 1000 for target in targets))
     cluster = _Cluster(
         name=name,
+        statistics=_statistics(name, upstream.chain, resolver, targets),
         source=source,
         sni=targets[0].sni,
         identities=tuple(
@@ -177,6 +191,20 @@ def _add_stage(
     assembly.add(name, _cluster, cluster, () if are_separate else targets)
 
 
+def _statistics(
+    name: str,
+    chain: CompiledDiscoveryChain,
+    resolver: DiscoveryResolver,
+    targets: Sequence[UpstreamTarget],
+) -> str:
+    """Returns the name for the statistics of a TCP cluster that leads to a failover target, or ""."""
+    used = next((target for target in targets if target.is_healthy), targets[0]).failover_id
+    if chain.protocol in HTTP_PROTOCOLS or used in {"", resolver.target}:
+        return ""
+    # Clusters with equal statistics would overwrite each other's gauges, so the prefix is unique.
+    return f"failover-{zlib.crc32(name.encode(errors='replace')):08x}~{target_cluster(chain, used)}"
+
+
 def _separate_endpoints(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
     """Yields nothing if the endpoints are unknown or have host names, or for an escape hatch."""
     is_known = any(target.endpoints is not None for target in targets)
@@ -187,7 +215,10 @@ def _separate_endpoints(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> 
 
 
 def _priorities(targets: Sequence[UpstreamTarget]) -> tuple[Priority, ...]:
-    return tuple(Priority(target.endpoints or (), target.datacenter) for target in targets)
+    return tuple(
+        Priority(target.endpoints or (), target.datacenter, target.failover_id)
+        for target in targets
+    )
 
 
 def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
@@ -205,6 +236,7 @@ def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
             yield assignment(name, priorities)[0]
         return
     cluster = clusters.new_cluster(wanted.name, wanted.connect_timeout_s, wanted.protocol)
+    cluster.alt_stat_name = wanted.statistics
     balance_cluster(cluster, wanted.balancer)
     awaits = wanted.protocol not in HTTP_PROTOCOLS and wanted.has_other_instances
     socket = tls.calling(

@@ -57,7 +57,11 @@ def test_a_tls_port_is_served_with_a_certificate_only(port: str) -> None:
 @pytest.mark.parametrize(
     ("text", "key", "consequence"),
     [
-        ('ui_config { metrics_provider = "p" }', "ui_config.metrics_provider", "only the metrics"),
+        (
+            'ui_config { metrics_provider_files = ["p"] }',
+            "ui_config.metrics_provider_files",
+            "built-in provider",
+        ),
         ('license_path = "/etc/consul.d/license.hclic"', "license_path", "no licence is needed"),
         ("peering { enabled = true }", "peering", "not by cluster peering"),
         ('raft_logstore { backend = "wal" }', "raft_logstore", "a store of its own"),

@@ -231,3 +231,20 @@ def test_a_service_outside_of_the_mesh_fails_over_by_dns(federation: Federation)
         federation.register(name, "db", "n1")
     (db,) = (row for row in federation.without(datacenters="dc1").services if row.name == "db")
     assert (db.outcome, db.fails_over_to[0].datacenter) == ("fails-over", "dc2")
+
+
+@pytest.mark.parametrize(
+    ("lost", "advice"),
+    [
+        ({"servers": "dc2/s1 dc2/s2"}, "three or five servers"),
+        ({"gateways": "dc2/g1 dc2/g2"}, "two mesh gateways"),
+        ({"datacenters": "dc1"}, "enable_token_replication"),
+    ],
+)
+def test_only_missing_precautions_are_advised(
+    federation: Federation, lost: dict[str, str], advice: str
+) -> None:
+    assert advice not in federation.without(**lost).consequences[0].remedy
+    dc2 = federation.facts["dc2"]
+    dc2.servers, dc2.gateways, dc2.lacks_token_replication = dc2.servers[:2], dc2.gateways[:1], True
+    assert advice in federation.without(**lost).consequences[0].remedy

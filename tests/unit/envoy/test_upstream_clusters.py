@@ -61,3 +61,11 @@ def test_the_cluster_that_carries_calls_stays_when_the_first_target_becomes_crit
 
 def test_targets_without_gateways_share_a_cluster() -> None:
     assert set(clusters(by_gateway=False)) == {FIRST, f"failover~{FIRST}"}
+
+
+def test_statistics_of_tcp_name_the_target_that_gets_the_connections() -> None:
+    failed, direct = clusters(is_healthy=False), clusters(is_healthy=False, by_gateway=False)
+    assert clusters()[FIRST].alt_stat_name == ""
+    assert failed[FIRST].alt_stat_name != failed[SECOND].alt_stat_name
+    for cluster in (failed[FIRST], failed[SECOND], direct[FIRST]):
+        assert cluster.alt_stat_name.endswith("~db.default.dc2.internal.t.consul")

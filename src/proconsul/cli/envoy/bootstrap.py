@@ -74,6 +74,8 @@ class Bootstrap:
                 "cluster": self.cluster,
                 "id": self.proxy_id,
                 "metadata": {"namespace": "default"},
+                # Envoy keeps statistics by zone only if it is in one.
+                "locality": {"zone": self.datacenter},
             },
             "static_resources": {"clusters": [self._agent_cluster()]},
             "layered_runtime": {

@@ -38,6 +38,11 @@ _GRPC_TAGS = (
     {"tag_name": "envoy.grpc_bridge_method", "regex": _GRPC + r".+\.(([^.]+)\.)\w+$"},
 )
 """Today's Envoy finds these only in clusters without dots. The Envoys of Consul 1.8 found them in all."""
+_FAILOVER_TAG = {
+    "tag_name": "consul.failover.target",
+    "regex": r"^cluster\.(?:[^.]+\.){5,6}consul\.zone\.([^.]+\.(.+)\.)upstream_rq_",
+}
+"""The agent makes each failover target a zone. The first zone in the name is the proxy's own."""
 
 
 def configured(
@@ -65,7 +70,12 @@ def configured(
             static["clusters"].append(translated_cluster(cluster))
     if listeners := _objects(settings, "envoy_extra_static_listeners_json") + to_admin:
         static["listeners"] = listeners
-    rules = [*_extracted_tags(bootstrap), *_GRPC_TAGS, *_fixed_tags(bootstrap, settings)]
+    rules = [
+        *_extracted_tags(bootstrap),
+        *_GRPC_TAGS,
+        _FAILOVER_TAG,
+        *_fixed_tags(bootstrap, settings),
+    ]
     tags = {"stats_tags": rules, "use_all_default_tags": True}
     optional = {
         "stats_config": next(iter(_objects(settings, "envoy_stats_config_json")), tags),

@@ -22,6 +22,8 @@ class CallTarget(Place, frozen=True):
     role: str
     decision: str
     intention: DecidingIntention | None
+    failover: bool
+    """True if it is no branch's first choice."""
 
 
 class ListedCall(GoStruct, frozen=True):
@@ -45,10 +47,11 @@ def calls(inventory: Inventory, service: str = "") -> CallsReport:
     for origin in inventory.reachable:
         for route in routes.of_proxies(origin):
             roles = _roles(now, route)
+            preferred = {now.place(route, branch[0]) for branch in route.branches}
             called = {go_lower(route.wanted.name), *(go_lower(place.service) for place in roles)}
             for source in set(map(source_of, route.callers)):
                 if not service or go_lower(service) in {go_lower(source), *called}:
-                    targets = _targets(inventory, source, roles)
+                    targets = _targets(inventory, source, roles, preferred)
                     found[
                         ListedCall(source, origin.name, route.wanted.name, route.via, targets)
                     ] = None
@@ -67,7 +70,9 @@ def _roles(now: Situation, route: CallRoute) -> dict[Place, str]:
     return roles
 
 
-def _targets(inventory: Inventory, source: str, roles: dict[Place, str]) -> tuple[CallTarget, ...]:
+def _targets(
+    inventory: Inventory, source: str, roles: dict[Place, str], preferred: set[Place]
+) -> tuple[CallTarget, ...]:
     def target(place: Place) -> CallTarget:
         decision, rule = inventory.decision(source, place.service, place.datacenter)
         shown = (
@@ -81,6 +86,7 @@ def _targets(inventory: Inventory, source: str, roles: dict[Place, str]) -> tupl
             roles[place],
             decision,
             shown,
+            place not in preferred,
         )
 
     return tuple(map(target, roles))

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from contextlib import suppress
 from statistics import median
 
-from proconsul.diagnostics.inventory.client import InventoryClient
+from proconsul.diagnostics.inventory.client import FAILURES, PING_S, InventoryClient
 from proconsul.diagnostics.inventory.facts import DatacenterFacts
 from proconsul.domain.config_entries.kinds import ENTRY_TYPES, SERVICE_FAILOVER, SERVICE_INTENTIONS
 from proconsul.domain.coordinate import DatacenterMap
@@ -38,6 +39,9 @@ async def collect(
                 "servers", methods.OPERATOR_RAFT_GET_CONFIGURATION, request
             )
             found.servers = (raft and raft.servers) or ()
+            with suppress(*FAILURES):  # ACLs are off, or there is no leader
+                status = await client.call(methods.ACL_REPLICATION_STATUS, request, PING_S)
+                found.lacks_token_replication = status.replication_type == "policies"
         await compute(found.fill, dump.nodes or (), entries, queries or (), intentions or ())
         return found
 

@@ -7,18 +7,19 @@ from collections.abc import Iterator
 from proconsul.diagnostics.inventory.facts import DatacenterFacts, Inventory
 from proconsul.diagnostics.inventory.situation import Situation
 from proconsul.domain.base import GoStruct
+from proconsul.federation.locator import exposed
 
-_MORE_SERVERS = "Run three or five servers, on machines that do not fail together."
+_SPREAD_SERVERS = "Keep the servers on machines that do not fail together."
 _TEXTS = {
     "servers-lost": (
         "No server remains. Reads, writes and DNS fail. Running proxies keep their last settings"
         " until their certificates expire.",
-        _MORE_SERVERS,
+        _SPREAD_SERVERS,
     ),
     "quorum-lost": (
         "No leader can be elected. Writes, locks and new certificates fail, and the catalog no longer"
         " follows checks. DNS, proxies and reads with ?stale go on with old data.",
-        _MORE_SERVERS,
+        _SPREAD_SERVERS,
     ),
     "election": (
         "The remaining servers elect a new leader. Requests wait meanwhile.",
@@ -31,7 +32,7 @@ _TEXTS = {
     "gateways-lost": (
         "No mesh gateway remains, or none that exposes the servers. Calls, lookups and writes from "
         "other datacenters fail if they need such a gateway.",
-        "Run two mesh gateways with -expose-servers, on different machines.",
+        "Keep the mesh gateways on machines that do not fail together.",
     ),
     "fewer-gateways": (
         "Connections through the lost gateway break. New ones use the remaining gateways.",
@@ -42,7 +43,7 @@ _TEXTS = {
         " config entries cannot be changed, and new gateways do not become known. Replicated copies"
         " keep working; other tokens depend on acl.down_policy. Leaves are signed until this"
         " datacenter's intermediate certificate expires.",
-        "Set acl.enable_token_replication, and keep snapshots of the primary."
+        "If the primary is lost for good, run `proconsul federation promote`."
         " `proconsul certificates` shows how long the intermediate lasts.",
     ),
 }
@@ -90,11 +91,24 @@ def changed_quorum(datacenter: DatacenterFacts, now: Situation, then: Situation)
 def consequences(inventory: Inventory, now: Situation, then: Situation) -> list[Consequence]:
     """Returns the consequences for the datacenters that remain."""
     return [
-        Consequence(datacenter.name, cause, *_TEXTS[cause])
+        _consequence(datacenter, cause)
         for datacenter in inventory.reachable
         if datacenter.name not in then.loss.datacenters
         for cause in _causes(inventory, datacenter, now, then)
     ]
+
+
+def _consequence(here: DatacenterFacts, cause: str) -> Consequence:
+    """The remedy begins with a precaution only if the datacenter has not taken it."""
+    reason, remedy = _TEXTS[cause]
+    if cause in {"servers-lost", "quorum-lost"} and len(here.servers) < 3:
+        remedy = f"Run three or five servers. {remedy}"
+    elif cause == "gateways-lost" and len(exposed(here.gateways) or here.gateways) < 2:
+        flag = " with -expose-servers" if exposed(here.gateways) else ""
+        remedy = f"Run two mesh gateways{flag}. {remedy}"
+    elif cause == "primary-lost" and here.lacks_token_replication:
+        remedy = f"Set acl.enable_token_replication. {remedy}"
+    return Consequence(here.name, cause, reason, remedy)
 
 
 def _causes(

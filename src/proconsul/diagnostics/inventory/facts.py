@@ -52,6 +52,8 @@ class DatacenterFacts:
     """By name, and also by ID."""
     templates: dict[str, PreparedQuery] = field(default_factory=dict)
     intentions: dict[tuple[str, str], list[ixn.Intention]] = field(default_factory=dict)
+    lacks_token_replication: bool = False
+    """True if its leader says that it replicates only policies and roles."""
 
     def fill(
         self,

@@ -72,7 +72,8 @@ def _datacenters(api: HttpApi, req: ApiRequest) -> Response:
     """
     own = api.config.datacenter
     primary = api.config.primary_datacenter() or own
-    return api.json(req, {"Datacenter": own, "PrimaryDatacenter": primary})
+    about = {"Datacenter": own, "PrimaryDatacenter": primary}
+    return api.json(req, {**about, "HasPrometheus": api.config.ui_metrics().has_prometheus})
 
 
 def _read(root: Path, name: str) -> tuple[bytes, str, str]:

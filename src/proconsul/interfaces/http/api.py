@@ -84,6 +84,8 @@ BODY_BYTES_MAX = 1 << 20
 """The largest body, except for keys, transactions and snapshots, which have their own limits."""
 INVENTORIES_MAX = 2
 """How many requests may hold the catalogs of all datacenters in memory concurrently."""
+METRICS_QUERIES_MAX = 4
+"""How many requests the metrics proxy sends concurrently. One client gets half of them."""
 _SPOOLED = b"/v1/snapshot"
 _TRANSACTION = b"/v1/txn"
 _OWN_LIMITS = frozenset({"/v1/kv/", "/v1/txn", "/v1/snapshot"})
@@ -134,6 +136,9 @@ class HttpApi:
         """Gets each service and check that a request is about to register with this agent."""
         self._encoder, self._compressor = Encoder(), Compressor()
         self.inventories = FairSemaphore(INVENTORIES_MAX)
+        self.metrics_queries = FairSemaphore(
+            METRICS_QUERIES_MAX, of_client=METRICS_QUERIES_MAX // 2
+        )
         self._memory = ByteBudget[Hashable](REQUESTS_BYTES_MAX)
         self._routes, self._patterns = routes, Patterns(routes)
         self._head = b"".join(

@@ -37,6 +37,7 @@ from proconsul.interfaces.http.acl import templates as acl_templates
 from proconsul.interfaces.http.acl import tokens as acl_tokens
 from proconsul.interfaces.http.api import Handler, HttpApi, Route
 from proconsul.interfaces.http.diagnostics import mesh_why, probes
+from proconsul.interfaces.http.metrics_proxy import metrics_proxy
 from proconsul.interfaces.http.query import ApiRequest
 from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import Response
@@ -184,6 +185,7 @@ def routes() -> dict[str, Route]:
         ("/v1/catalog/connect/", ROWS, GET, catalog.connect),
         ("/v1/health/connect/", ROWS, GET, health.connect),
         ("/v1/health/ingress/", ROWS, GET, health.ingress),
+        ("/v1/internal/ui/metrics-proxy/", ROWS, GET, metrics_proxy),
         ("/v1/internal/ui/nodes", ROWS, GET, ui.nodes),
         ("/v1/internal/ui/node/", ROWS, GET, ui.node),
         ("/v1/internal/ui/services", ROWS, GET, ui.services),

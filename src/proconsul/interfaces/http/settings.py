@@ -8,6 +8,7 @@ from typing import Any
 
 from msgspec import Struct, field
 
+from proconsul.config.model import UiMetrics
 from proconsul.util import defaults
 
 
@@ -45,5 +46,7 @@ class HttpApiConfig(Struct, frozen=True):
     """True if profiles are available even without ACLs."""
     console_path: str = ""
     """The path to which `/` redirects. It is empty if the console is disabled."""
+    ui_metrics: Callable[[], UiMetrics] = UiMetrics
+    """Returns the current settings of the metrics proxy."""
     use_cache: bool = True
     """True if `?cached` is answered from the agent's cache."""

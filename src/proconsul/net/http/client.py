@@ -19,7 +19,7 @@ from typing_extensions import override
 from proconsul.runtime.scheduler import checkpoint
 
 RESPONSE_BYTES_MAX = 1 << 20
-"""How much of a response is read, head and body together."""
+"""How much of a response is read by default, head and body together."""
 BLANKS_MAX = 2048
 """How many spaces, tabs and line breaks may arrive without any byte of the body. httpcore's parser takes
 quadratic time for them, and holds the GIL meanwhile: a header of 100 KB would take a minute."""
@@ -35,6 +35,9 @@ class ClientResponse(NamedTuple):
     reason: str
     location: str
     body: bytes
+    content_type: str = ""
+    is_complete: bool = True
+    """False if the response broke off, or reached the limit of what is read."""
 
 
 async def send_request(
@@ -46,6 +49,7 @@ async def send_request(
     headers: Mapping[str, Sequence[str]],
     body: Sequence[bytes],
     body_bytes_max: int,
+    response_bytes_max: int = RESPONSE_BYTES_MAX,
 ) -> ClientResponse:
     """Returns the response, with the last `body_bytes_max` bytes of its body. `headers` must include Host.
 
@@ -59,7 +63,7 @@ async def send_request(
     ]
     fields += [(b"Content-Length", b"%d" % sum(map(len, body))), (b"Connection", b"close")]
     url = httpcore.URL(scheme="http", target=quote(target, safe=punctuation))
-    stream, tail = _Stream(reader, writer), bytearray()
+    stream, tail, is_complete = _Stream(reader, writer, response_bytes_max), bytearray(), False
     connection = httpcore.AsyncHTTP11Connection(url.origin, stream)
     try:
         async with connection.stream(
@@ -70,14 +74,16 @@ async def send_request(
                     stream.blanks = 0
                     tail += chunk
                     del tail[:-body_bytes_max]
+                is_complete = stream.unread_bytes > 0
     except httpcore.LocalProtocolError:  # its message may quote a token
         raise ValueError("invalid method or header, for example with a line break") from None
     except httpcore.RemoteProtocolError as error:
         raise ValueError(str(error)[:_QUOTED_CHARS_MAX]) from None
     reason = response.extensions["reason_phrase"][:_QUOTED_CHARS_MAX]
-    location = next((value for name, value in response.headers if name.lower() == b"location"), b"")
+    first = {name.lower(): value.decode(errors="replace") for name, value in response.headers[::-1]}
+    location, content_type = first.get(b"location", ""), first.get(b"content-type", "")
     return ClientResponse(
-        response.status, reason.decode("latin-1"), location.decode(errors="replace"), bytes(tail)
+        response.status, reason.decode("latin-1"), location, bytes(tail), content_type, is_complete
     )
 
 
@@ -90,15 +96,17 @@ async def _chunks(body: Sequence[bytes]) -> AsyncIterator[bytes]:
 class _Stream(httpcore.AsyncNetworkStream):
     """Adapts asyncio's streams to httpcore, and limits the input of its parser."""
 
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    def __init__(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, bytes_max: int
+    ) -> None:
         self._reader, self._writer = reader, writer
-        self._unread_bytes, self.blanks = RESPONSE_BYTES_MAX, 0
+        self.unread_bytes, self.blanks = bytes_max, 0
 
     @override
     async def read(self, max_bytes: int, timeout: float | None = None) -> bytes:
-        data = await self._reader.read(min(max_bytes, _READ_BYTES, self._unread_bytes))
+        data = await self._reader.read(min(max_bytes, _READ_BYTES, self.unread_bytes))
         await checkpoint()  # a read of buffered data does not suspend
-        self._unread_bytes -= len(data)
+        self.unread_bytes -= len(data)
         self.blanks += sum(map(data.count, b" \t\n"))
         if self.blanks > BLANKS_MAX:
             raise httpcore.RemoteProtocolError("the headers of the response are too large")

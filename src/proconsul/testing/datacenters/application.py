@@ -1,7 +1,8 @@
 """The program behind the services of a world: `python application.py NAME ADDRESS PORT`, or `NAME SOCKET`.
 
 It answers every HTTP request with its name and the request, as JSON. To the mesh it is a TCP service, unless
-a setting says otherwise. It imports only the standard library, so that it starts quickly.
+a setting says otherwise. It imports only the standard library, so that it starts quickly. The headers
+`x-respond-status` and `x-respond-after-ms` ask it for an error or a delay.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import json
 import socket
 import sys
 import threading
+import time
 
 
 def serve(name: str, address: tuple[str, int] | str) -> None:
@@ -31,7 +33,12 @@ def _respond(name: str, connection: socket.socket) -> None:
             headers = {key.lower(): text for key, text in http.client.parse_headers(reader).items()}
             body = reader.read(int(headers.get("content-length", 0))).decode()
             echo = json.dumps({"name": name, "path": path, "headers": headers, "body": body})
-            respond = f"HTTP/1.1 200 OK\r\nContent-Length: {len(echo)}\r\n\r\n{echo}"
+            if delay_ms := int(headers.get("x-respond-after-ms", 0)):
+                time.sleep(delay_ms / 1000)
+            status = http.HTTPStatus(int(headers.get("x-respond-status", 200)))
+            respond = (
+                f"HTTP/1.1 {status} {status.phrase}\r\nContent-Length: {len(echo)}\r\n\r\n{echo}"
+            )
             connection.sendall(respond.encode())
 
 

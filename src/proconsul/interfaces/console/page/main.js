@@ -24,6 +24,7 @@ import { services } from "./screens/services.js";
 import { sessions } from "./screens/sessions.js";
 import { timeline } from "./screens/timeline.js";
 import { tokens } from "./screens/tokens.js";
+import { traffic } from "./screens/traffic.js";
 import { whatIf } from "./screens/what-if.js";
 
 /** @import {View} from "./lib/html.js" */
@@ -48,6 +49,7 @@ const MENU = {
     { name: "sessions", label: "Sessions", symbol: "clock", view: sessions },
   ],
   Mesh: [
+    { name: "traffic", label: "Traffic", symbol: "pulse", view: traffic },
     { name: "intentions", label: "Intentions", symbol: "arrows", view: intentions },
     { name: "config-entries", label: "Config entries", symbol: "sliders", view: configEntries },
     { name: "certificates", label: "Certificates", symbol: "shield", view: certificates },

@@ -2,6 +2,7 @@
 
 export interface Remark {
   Datacenter: string;
+  Cause: string;
   Reason: string;
   Remedy: string;
 }
@@ -31,7 +32,8 @@ export interface Call {
   Source: string;
   Datacenter: string;
   Destination: string;
-  Targets: (Target & { Role: string; Decision: string })[];
+  Via: string;
+  Targets: (Target & { Role: string; Failover: boolean; Decision: string })[];
 }
 
 export interface Prediction {

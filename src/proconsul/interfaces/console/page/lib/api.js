@@ -53,7 +53,9 @@ export function queryText(query) {
  * @param {string[]} names
  */
 export function path(literals, ...names) {
-  return String.raw(literals, ...names.map(encodeURIComponent));
+  const escaped = String.raw(literals, ...names.map((name) => encodeURIComponent(name.toWellFormed())));
+  // Browsers resolve "." and ".." even if the dots are escaped, but not after an escaped slash.
+  return escaped.replace(/\/(?=\.\.?(\/|$))/g, "%2F");
 }
 
 /**
@@ -82,6 +84,7 @@ export async function request(method, endpoint, query, { body, signal, token = s
     throw new ApiError(0, `The agent does not answer.${doubt}`);
   }
   if (response.status === 404 && method === "GET") return { text: "null", headers: response.headers };
+  if (response.status === 400 && !text) text = "A URL cannot have a name with unprintable characters.";
   if (!response.ok) throw new ApiError(response.status, text || response.statusText);
   return { text, headers: response.headers };
 }

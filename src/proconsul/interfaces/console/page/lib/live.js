@@ -12,6 +12,7 @@ import { redraw } from "./draw.js";
  * @typedef {object} Options
  * @property {string} [wait] How long a blocking query may wait. Without it, the read is polled.
  * @property {number} [everyMs] The pause between polls. With `Infinity`, only `refresh` repeats the read.
+ * @property {number} [retryMs] The pause after an error.
  * @property {(text: string) => unknown} [decode]
  */
 
@@ -24,7 +25,7 @@ const PAUSE_MS = 250;
 /** The agent logs each refusal, so refused reads are repeated rarely. */
 const REFUSED_MS = 30_000;
 /** Answers of earlier screens are kept, in case their datacenter becomes unreachable. */
-const KEPT_MAX = 24;
+const KEPT_MAX = 36;
 
 /** @type {Map<string, Feed<any>>} By URL, the least recently used first. */
 const feeds = new Map();
@@ -79,7 +80,8 @@ export class Feed {
       redraw();
       let pauseMs = this.options.everyMs ?? POLL_MS;
       if (index && blocking < BLOCKING_MAX) pauseMs = PAUSE_MS;
-      if (this.error) pauseMs = this.error.isDenied || this.error.isWithoutAcls ? REFUSED_MS : POLL_MS;
+      if (this.error) pauseMs = this.options.retryMs ?? POLL_MS;
+      if (this.error?.isDenied || this.error?.isWithoutAcls) pauseMs = REFUSED_MS;
       if (pauseMs === Infinity) return;
       await new Promise((resolve) => setTimeout(resolve, pauseMs));
     }

@@ -14,7 +14,7 @@ export const ACL_WRITE = '`acl = "write"`';
 
 /**
  * The agent answers this without its servers, so it also shows whether the agent is there.
- * @returns {Feed<{Datacenter: string, PrimaryDatacenter: string}>}
+ * @returns {Feed<{Datacenter: string, PrimaryDatacenter: string, HasPrometheus: boolean}>}
  */
 export function agentFeed() {
   return poll("internal/console", {}, { everyMs: 4000 });

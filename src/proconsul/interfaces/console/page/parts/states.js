@@ -6,6 +6,7 @@ import { link } from "../lib/route.js";
 import { button } from "./controls.js";
 import { icon } from "./icons.js";
 import { anchor, notice, prose, remedy } from "./layout.js";
+import { agentFeed } from "./reads.js";
 import { askForToken, seesEverything } from "./sign-in.js";
 
 /** @import {Remark} from "../../types/inventory.js" */
@@ -27,6 +28,10 @@ export function statePage(symbol, headline, text, action) {
   return html`<div class="state">${icon(symbol)}<h2>${headline}</h2><p>${prose(text)}</p>${action}</div>`;
 }
 
+export function loading() {
+  return html`<div class="state loading" role="status">Loading…</div>`;
+}
+
 /**
  * Shows the answer of a feed, or the reason why there is none. An old answer is shown with its age.
  * @template T
@@ -37,7 +42,7 @@ export function statePage(symbol, headline, text, action) {
 export function answered(feed, rights, show) {
   const { value, error } = feed;
   if (value !== undefined) return [ageNotice(feed), show(value)];
-  if (!error) return html`<div class="state loading" role="status">Loading…</div>`;
+  if (!error) return loading();
   if (error.isWithoutAcls) {
     const text = "Everybody may do everything. To change that, set `acl { enabled = true }` on all agents.";
     return statePage("lock", "ACLs are disabled", text);
@@ -54,7 +59,27 @@ export function answered(feed, rights, show) {
     );
   }
   const reason = `The agent says: ${error.message}`;
-  return statePage("bad", failure(feed, error), reason, anchor(link("federation"), "Open the map"));
+  return statePage("bad", failure(feed, error), reason, diagnosis(feed, error));
+}
+
+/**
+ * Links to the test of the path from the agent's datacenter to another one.
+ * @param {string} datacenter
+ */
+export function pathTestLink(datacenter) {
+  const address = link("path-test", { from: agentFeed().value?.Datacenter, to: datacenter });
+  return html`<p>${anchor(address, `Test the path to ${datacenter}`)}</p>`;
+}
+
+/**
+ * Links to the screen that finds out why servers do not answer.
+ * @param {Feed<unknown>} feed
+ * @param {ApiError} error
+ */
+function diagnosis({ query: { dc } }, error) {
+  if (error.isAgentGone || error.status < 500) return "";
+  if (dc && dc !== agentFeed().value?.Datacenter) return pathTestLink(String(dc));
+  return html`<p>${anchor(link("servers"), "Check the servers")}</p>`;
 }
 
 /**
@@ -75,7 +100,7 @@ function ageNotice(feed) {
   if (error) {
     const reason = error.isAgentGone ? "This page keeps trying." : `The agent says: ${error.message}`;
     const text = `You see the answer from ${relative(feed.answeredAtMs)}. ${reason}`;
-    return html`<div class="outdated">${notice("bad", failure(feed, error), text)}</div>`;
+    return html`<div class="outdated">${notice("bad", failure(feed, error), [text, diagnosis(feed, error)])}</div>`;
   }
   if (feed.answeredAtMs < feed.startedAtMs && Date.now() - feed.startedAtMs > PATIENCE_MS) {
     return notice("unknown", "Waiting for a new answer", `You see the one from ${relative(feed.answeredAtMs)}.`);
@@ -98,6 +123,10 @@ function failure(feed, error) {
  */
 export function gapNotices(gaps) {
   return gaps.map((gap) =>
-    notice("warn", `The answer for ${gap.Datacenter} is incomplete`, [prose(gap.Reason), remedy(gap.Remedy)]),
+    notice("warn", `The answer for ${gap.Datacenter} is incomplete`, [
+      prose(gap.Reason),
+      remedy(gap.Remedy),
+      gap.Cause === "unreachable" && pathTestLink(gap.Datacenter),
+    ]),
   );
 }

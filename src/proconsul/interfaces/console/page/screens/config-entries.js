@@ -1,9 +1,9 @@
 /** The config entries of the mesh, as JSON. Writes name the version that the user saw. */
 
 import { path, send } from "../lib/api.js";
-import { title } from "../lib/format.js";
+import { number, title } from "../lib/format.js";
 import { html } from "../lib/html.js";
-import { watch } from "../lib/live.js";
+import { poll, watch } from "../lib/live.js";
 import { choose, link, linkWith, parameter } from "../lib/route.js";
 import {
   button,
@@ -16,7 +16,7 @@ import {
 } from "../parts/controls.js";
 import { confirmDeletion, openDialog } from "../parts/dialog.js";
 import { anchor, card, heading } from "../parts/layout.js";
-import { answered, empty } from "../parts/states.js";
+import { answered, empty, loading } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
 /** @import {ConfigEntry} from "../../types/consul.js" */
@@ -27,6 +27,7 @@ import { table } from "../parts/table.js";
 /** @typedef {{Nodes: Record<string, {Resolver?: Resolver}>, Targets: Targets}} Chain */
 
 const CHANGED = "Somebody else has changed this entry. Close this dialog to see their version.";
+const COUNTING = { everyMs: 30_000, retryMs: 30_000, decode: (/** @type {string} */ text) => JSON.parse(text).length };
 const READ = "`service:read`";
 const WRITE = '`service:write` for a service, `intentions:write` for intentions, and otherwise `operator = "write"`';
 
@@ -46,7 +47,14 @@ const KINDS = {
 };
 
 export function configEntries() {
-  const kind = parameter("kind") || "service-defaults";
+  const kinds = Object.keys(KINDS);
+  /** @type {Feed<number>[]} */
+  const counts = kinds.map((name) => poll(path`config/${name}`, { stale: "true" }, COUNTING));
+  const isCounted = counts.every(
+    (count) => count.error || (count.startedAtMs && count.answeredAtMs >= count.startedAtMs),
+  );
+  if (!parameter("kind") && isCounted) choose({ kind: kinds.find((_, at) => counts[at].value) ?? kinds[0] });
+  const kind = parameter("kind") || kinds[0];
   /** @type {Feed<ConfigEntry[]>} */
   const feed = watch(path`config/${kind}`);
   const create = button("New entry", () => edit({ Kind: kind, Name: "", ...KINDS[kind] }), "primary");
@@ -55,13 +63,22 @@ export function configEntries() {
     switcher(
       "Kind",
       "kind",
-      Object.keys(KINDS).map((name) => [name, title(name)]),
-      kind,
+      kinds.map((name, at) => [
+        name,
+        kindLabel(name, (name === kind ? feed.value?.length : undefined) ?? counts[at].value),
+      ]),
     ),
-    answered(feed, READ, (all) =>
-      all.length ? entries(all.map(named)) : empty("entries of this kind", "The defaults apply.", READ),
-    ),
+    !parameter("kind")
+      ? loading()
+      : answered(feed, READ, (all) =>
+          all?.length ? entries(all.map(named)) : empty("entries of this kind", "The defaults apply.", READ),
+        ),
   ];
+}
+
+/** @param {string} kind @param {number | undefined} amount */
+function kindLabel(kind, amount) {
+  return [title(kind), " ", amount ? html`<b>${number(amount)}</b>` : amount];
 }
 
 /**
@@ -163,7 +180,9 @@ function remove(entry) {
  */
 async function indexInPrimary(seen) {
   const { PrimaryDatacenter } = await send("GET", "internal/console");
-  const stored = await send("GET", path`config/${seen.Kind}/${seen.Name}`, { dc: PrimaryDatacenter });
-  if (!stored || entryText(named(stored)) !== entryText(seen)) throw new Error(CHANGED);
+  // The list also has the entries whose names are not allowed in the URL of a read.
+  const all = await send("GET", path`config/${seen.Kind}`, { dc: PrimaryDatacenter });
+  const stored = all.map(named).find((/** @type {ConfigEntry} */ { Name }) => Name === seen.Name);
+  if (!stored || entryText(stored) !== entryText(seen)) throw new Error(CHANGED);
   return stored.ModifyIndex;
 }

@@ -30,7 +30,7 @@ export function service(name) {
   const create = button("New intention", () => editIntention({ DestinationName: name }));
   return [
     heading(name, anchor(link("services"), "← All services"), chips(row?.Tags)),
-    card("Who calls whom", calls(name)),
+    card("Who calls whom", calls(name), anchor(link("traffic", { service: name }), "Show its traffic")),
     card(
       "Instances",
       answered(servicesFeed(), CATALOG_READ, () => instances(name, dc)),

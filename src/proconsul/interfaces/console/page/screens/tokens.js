@@ -27,6 +27,7 @@ import { chosenGrants, grantChips, grantFields, grantNames } from "./grants.js";
 /** @import {Rights, Rule} from "../../types/inventory.js" */
 /** @import {Feed} from "../lib/live.js" */
 
+const COLLATOR = new Intl.Collator("en", { numeric: true });
 const NAMED = ["key", "service", "intention", "node", "session", "agent", "event", "query"];
 const NAMELESS = ["acl", "keyring", "mesh", "operator", "peering"];
 
@@ -37,7 +38,7 @@ export function tokens() {
   const dc = chosenDatacenter();
   if (parameter("accessor")) return token(parameter("accessor"), dc);
   /** @type {Feed<Token[]>} */
-  const feed = watch("acl/tokens", { dc });
+  const feed = watch("acl/tokens", { dc }, { decode: (text) => JSON.parse(text).sort(byName) });
   const tools = !feed.error?.isWithoutAcls && [
     anchor(link("tokens", { dc, accessor: "self" }), "What may my token do?"),
     datacenterPicker(),
@@ -52,6 +53,11 @@ export function tokens() {
 /** @param {Token} row */
 function nameOf(row) {
   return row.Description || `Token ${row.AccessorID.slice(0, 8)}`;
+}
+
+/** @param {Token} a @param {Token} b */
+function byName(a, b) {
+  return COLLATOR.compare(nameOf(a), nameOf(b)) || COLLATOR.compare(a.AccessorID, b.AccessorID);
 }
 
 /** @param {Token[]} all @param {string} dc */

@@ -1,0 +1,253 @@
+/** The calls between the services of all datacenters, with rate, errors and latency if there is a Prometheus. */
+
+import { bytes, count, milliseconds, number, rounded } from "../lib/format.js";
+import { html } from "../lib/html.js";
+import { poll } from "../lib/live.js";
+import { samplesFeed } from "../lib/prometheus.js";
+import { link, linkWith, parameter } from "../lib/route.js";
+import { isActive, ServiceGraph } from "../lib/service-graph.js";
+import { picker, searchBox, searched, switcher } from "../parts/controls.js";
+import { status } from "../parts/icons.js";
+import { anchor, card, figures, heading, note, notice, prose, remedy } from "../parts/layout.js";
+import { agentFeed, CATALOG_READ, servicesFeed } from "../parts/reads.js";
+import { answered, empty, gapNotices } from "../parts/states.js";
+import { table } from "../parts/table.js";
+import { drawing, errorTone, percent, stateOf, testLink } from "./traffic-graph.js";
+
+/** @import {Call, Remark, ServiceList} from "../../types/inventory.js" */
+/** @import {Edge, Measures, Sample, Vertex} from "../../types/traffic.js" */
+/** @import {Feed} from "../lib/live.js" */
+/** @import {Column} from "../parts/table.js" */
+
+/** More edges cannot be read in one picture. The table has all of them. */
+const DRAWN_MAX = 30;
+const CALLS_EVERY_MS = 15_000;
+const WORST_FIRST = ["bad", "warn", "good", "unknown"];
+/** @type {[string, string][]} */
+const PERIODS = [
+  ["1m", "1 min"],
+  ["5m", "5 min"],
+  ["1h", "1 hour"],
+];
+const GUIDE = "The guide “See the traffic between services” (`docs/traffic.md`) has all steps.";
+
+/** @type {{inputs: unknown[], calls: Call[], graph: ServiceGraph} | undefined} It is kept until an input changes. */
+let latest;
+
+export function traffic() {
+  const focus = parameter("service");
+  const [period] = PERIODS.find(([value]) => value === parameter("period")) ?? PERIODS[0];
+  const metrics = agentFeed().value?.HasPrometheus ? samplesFeed(period) : undefined;
+  /** @type {Feed<{Calls: Call[], Gaps: Remark[]}>} */
+  const calls = poll("internal/federation/calls", {}, { everyMs: CALLS_EVERY_MS, retryMs: CALLS_EVERY_MS });
+  const summary = focus
+    ? anchor(linkWith({ service: "", reach: "" }), "← All traffic")
+    : "The calls between services, in all datacenters. Choose a service to focus on it.";
+  return [
+    heading(focus ? `Traffic of ${focus}` : "Traffic", summary, [
+      focus && anchor(link("services", { service: focus }), "Instances and intentions"),
+      metrics && switcher("Average over", "period", PERIODS, period),
+    ]),
+    answered(servicesFeed(), CATALOG_READ, (list) => {
+      const isCurrent = metrics && !metrics.error && Date.now() - metrics.answeredAtMs < 60_000;
+      const graph = graphOf(list, calls.value?.Calls, isCurrent ? metrics.value : undefined);
+      const advice = "Give a sidecar an upstream, and its calls appear here.";
+      return [
+        metricsNotice(metrics, graph),
+        answered(calls, CATALOG_READ, ({ Gaps }) => [
+          // Calls by prepared queries that the token may not read have gaps of their own.
+          gapNotices(Gaps.filter(({ Remedy }) => !Remedy.includes("query_prefix"))),
+          !graph.edges.length && empty("calls", advice, CATALOG_READ),
+        ]),
+        graph.edges.length > 0 && (calls.value || calls.error) && content(graph, list),
+      ];
+    }),
+  ];
+}
+
+/**
+ * A datacenter that stops answering keeps the calls that this tab has last seen.
+ * @param {ServiceList} list
+ * @param {Call[] | undefined} reported
+ * @param {Sample[] | undefined} samples
+ */
+function graphOf(list, reported, samples) {
+  const inputs = [list, reported, samples];
+  if (latest?.inputs.every((input, at) => input === inputs[at])) return latest.graph;
+  const silent = new Set(list.Datacenters.filter(({ Status }) => Status === "unreachable").map(({ Name }) => Name));
+  for (const { Datacenter } of reported ?? []) silent.delete(Datacenter);
+  const calls = [...(reported ?? []), ...(latest?.calls.filter(({ Datacenter }) => silent.has(Datacenter)) ?? [])];
+  latest = { inputs, calls, graph: new ServiceGraph(list, calls, samples ?? []) };
+  latest.graph.edges.sort(byUrgency);
+  return latest.graph;
+}
+
+/** @param {Edge} a @param {Edge} b */
+function byUrgency(a, b) {
+  return (
+    WORST_FIRST.indexOf(stateOf(a)[0]) - WORST_FIRST.indexOf(stateOf(b)[0]) ||
+    (b.measures?.rate ?? 0) - (a.measures?.rate ?? 0) ||
+    Number(isProblem(b)) - Number(isProblem(a))
+  );
+}
+
+/** @param {Edge} edge */
+function isProblem(edge) {
+  return ["bad", "warn"].includes(stateOf(edge)[0]) || edge.from.health !== "passing" || edge.to.health !== "passing";
+}
+
+/**
+ * Says why figures are missing, and how to get them.
+ * @param {Feed<Sample[]> | undefined} metrics
+ * @param {ServiceGraph} graph
+ */
+function metricsNotice(metrics, { edges, scraped }) {
+  if (!metrics) {
+    const settings = '`metrics_provider = "prometheus"` and `metrics_proxy.base_url`';
+    const steps = `Let it scrape your Envoys, set ${settings} in this agent's \`ui_config\`, and reload the agent.`;
+    return notice("unknown", "Rates, errors and latency need Prometheus", prose(`${steps} ${GUIDE}`));
+  }
+  if (metrics.error) {
+    const { isDenied, message } = metrics.error;
+    const headline = isDenied ? "The agent refuses to query Prometheus" : "Prometheus cannot be queried";
+    return notice("warn", `${headline}, so you see only topology and health`, prose(`${message}. ${GUIDE}`));
+  }
+  if (!metrics.value) return notice("unknown", "Waiting for Prometheus");
+  const callers = new Set(edges.map(({ from }) => from));
+  const missing = [...callers].filter((caller) => !scraped.has(caller) && caller.health !== "unknown");
+  if (!missing.length) return "";
+  const [{ service, datacenter }, ...others] = missing;
+  const more = others.length ? ` and ${count(others.length, "other caller")}` : "";
+  const steps = "Set `envoy_prometheus_bind_addr`, and let Prometheus scrape it at least twice in the chosen period.";
+  const headline = `Prometheus has no metrics of ${service} in ${datacenter}${more}`;
+  return notice("unknown", headline, remedy(`${steps} ${GUIDE}`));
+}
+
+/**
+ * Returns the edges that lead away from a service, or with the ends swapped those that lead to it.
+ * @param {Edge[]} edges
+ * @param {string} service
+ * @param {"from" | "to"} near
+ * @param {"from" | "to"} far
+ */
+function reached(edges, service, near, far) {
+  const found = new Set(edges.filter((edge) => edge[near].service === service));
+  if (parameter("reach")) {
+    const next = Map.groupBy(edges, (edge) => edge[near]);
+    for (const edge of found) for (const further of next.get(edge[far]) ?? []) found.add(further);
+  }
+  return found;
+}
+
+/**
+ * Applies the focus and the filters. Failover targets without traffic appear only with a focus.
+ * @param {Edge[]} all
+ */
+function chosenEdges(all) {
+  const [focus, place, onlyProblems] = ["service", "in", "problems"].map(parameter);
+  const near = focus && new Set([...reached(all, focus, "from", "to"), ...reached(all, focus, "to", "from")]);
+  const edges = all
+    .filter((edge) => (near ? near.has(edge) : !edge.isFailover || edge.role === "used" || isActive(edge)))
+    .filter(({ from, to }) => !place || from.datacenter === place || to.datacenter === place)
+    .filter((edge) => !onlyProblems || isProblem(edge));
+  return searched(edges, ({ from, to }) => `${from.id} ${to.id}`);
+}
+
+/** @param {ServiceGraph} graph @param {ServiceList} list */
+function content(graph, list) {
+  const edges = chosenEdges(graph.edges);
+  const hasMetrics = graph.scraped.size > 0;
+  const reach = switcher("Reach", "reach", [
+    ["", "Neighbours"],
+    ["all", "Whole chain"],
+  ]);
+  const legend = hasMetrics
+    ? "Labels give requests per second and the 95th percentile of latency. Dashed lines have no measured traffic."
+    : "Lines are the configured upstreams.";
+  const cut = `The graph has the ${DRAWN_MAX} worst and busiest of ${number(edges.length)} calls.`;
+  return html`
+    ${hasMetrics && totals(edges)}
+    <section class="card">
+      <header class="filters">
+        ${searchBox("Search services")}
+        ${parameter("service") && reach}
+        ${switcher("State", "problems", [
+          ["", "All"],
+          ["yes", "Problems"],
+        ])}
+        ${picker("Datacenter", "in", [["", "All datacenters"], ...list.Datacenters.map(({ Name }) => Name)])}
+        <span class="muted" role="status">${count(edges.length, "call")}</span>
+      </header>
+      ${edges.length > DRAWN_MAX && note(`${cut} Search or choose a service to see others. The table has all.`)}
+      ${edges.length > 0 && picture(graph, edges.slice(0, DRAWN_MAX), list)}
+      ${note(edges.length ? `${legend} A click on a line tests its path.` : "No call matches.")}
+    </section>
+    ${edges.length > 0 && card("Calls", callTable(edges, hasMetrics))}`;
+}
+
+/** @param {ServiceGraph} graph @param {Edge[]} edges @param {ServiceList} list */
+function picture(graph, edges, { Datacenters }) {
+  edges.sort((a, b) => a.id.localeCompare(b.id)); // The layout must not change with the rates.
+  const ends = edges.flatMap(({ from, to }) => [from, to]);
+  const isShown = (/** @type {string} */ datacenter) => ["", datacenter].includes(parameter("in"));
+  const unknown = ends
+    .flatMap(({ service }) => graph.placesOf(service))
+    .filter(({ health, datacenter }) => health === "unknown" && isShown(datacenter));
+  const vertices = [...new Set([...ends, ...unknown])];
+  const here = agentFeed().value?.Datacenter;
+  const names = vertices.map(({ datacenter }) => datacenter);
+  names.sort((a, b) => Number(b === here) - Number(a === here) || a.localeCompare(b));
+  const lanes = new Map(names.map((name) => [name, ""]));
+  for (const { Name, Status } of Datacenters) {
+    if (Status !== "ok" && (isShown(Name) || lanes.has(Name))) lanes.set(Name, `${Status}: its services are unknown`);
+  }
+  return drawing(vertices, edges, lanes);
+}
+
+/** @param {Edge[]} edges */
+function totals(edges) {
+  /** @param {Edge[]} some @param {"rate" | "errors"} figure */
+  const sum = (some, figure) => some.reduce((total, { measures }) => total + (measures?.[figure] ?? 0), 0);
+  const http = edges.filter(({ measures }) => measures?.isHttp);
+  const tcp = edges.filter(({ measures }) => !measures?.isHttp);
+  const remote = http.filter(({ from, to }) => from.datacenter !== to.datacenter);
+  const [rate, errors] = [sum(http, "rate"), sum(http, "errors")];
+  const slowest = Math.max(0, ...http.map(({ measures }) => measures?.p95 ?? 0));
+  return figures([
+    ["Requests", html`${rounded(rate)}<small>per second</small>`],
+    ["Failed requests", percent(errors, rate), rate > 0 && errorTone(errors, rate)],
+    ["Slowest call", slowest ? html`${milliseconds(slowest)}<small>p95</small>` : "–"],
+    ["Between datacenters", html`${percent(sum(remote, "rate"), rate)}<small>of requests</small>`],
+    ["TCP connections", html`${rounded(sum(tcp, "rate"))}<small>per second</small>`],
+  ]);
+}
+
+/** @param {Edge[]} edges @param {boolean} hasMetrics */
+function callTable(edges, hasMetrics) {
+  const end = (/** @type {Vertex} */ { service, datacenter }) =>
+    html`${anchor(linkWith({ service, q: "" }), service)} <span class="chip">${datacenter}</span>`;
+  /** @param {string} name @param {string} width @param {(measures: Measures) => string | false} text */
+  const column = (name, width, text) =>
+    /** @type {Column<Edge>} */ ({
+      name,
+      width,
+      kind: "wide",
+      cell: (edge) => (edge.measures && isActive(edge) && text(edge.measures)) || "–",
+    });
+  const measured = [
+    column("Rate", "11%", ({ rate, isHttp }) => `${rounded(rate)} ${isHttp ? "req" : "conn"}/s`),
+    column("Errors", "7%", ({ errors, rate }) => percent(errors, rate)),
+    column("4xx", "7%", ({ isHttp, rejected, rate }) => isHttp && percent(rejected, rate)),
+    column("p50", "8%", ({ p50 }) => p50 !== undefined && milliseconds(p50)),
+    column("p95", "8%", ({ p95 }) => p95 !== undefined && milliseconds(p95)),
+    column("TCP", "13%", (tcp) => !tcp.isHttp && `${number(tcp.open)} open, ${bytes(tcp.bytes)}/s`),
+  ];
+  const state = (/** @type {Edge} */ edge) =>
+    html`<a class="entry" href=${testLink(edge)} title="Test this path">${status(...stateOf(edge))}</a>`;
+  return table("Calls", edges, [
+    { name: "From", cell: ({ from }) => end(from) },
+    { name: "To", cell: ({ to }) => end(to) },
+    { name: "State", width: hasMetrics ? "150px" : "33%", cell: state },
+    ...(hasMetrics ? measured : []),
+  ]);
+}

@@ -1,0 +1,141 @@
+"""The traffic screen with steady, known traffic in two isolated datacenters, each with a Prometheus.
+
+It also takes the pictures of that screen, for `make screenshots`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from console_browser import Console, chromium, tab
+from console_screenshots import photograph
+from console_traffic import PORT, connect_console, scraped_service, shows_call, start_prometheus
+from console_world import token_with
+from playwright.sync_api import expect
+
+from proconsul.testing.datacenters.mesh import Instance, Mesh, upstream
+from proconsul.testing.datacenters.waiting import WAIT_TIMEOUT_S
+from proconsul.testing.worlds import AclSpec, Api, DatacenterSpec, WorldSpec, running_world
+
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(1200)]
+
+CALLS = {
+    ("storefront", "frankfurt"): {"checkout": 4, "search": 10},
+    ("checkout", "frankfurt"): {"payments": 3, "ledger": 2},
+    ("search", "frankfurt"): {},
+    ("payments", "frankfurt"): {},
+    ("ledger", "frankfurt"): {},
+    ("storefront", "virginia"): {"checkout": 2},
+    ("checkout", "virginia"): {"payments": 1},
+    ("payments", "virginia"): {},
+    ("ledger", "virginia"): {},
+}
+"""The calls per second of each service. Every tenth search fails, and a payment takes 120 ms."""
+VIEWER = 'node_prefix "" { policy = "read" }\nservice_prefix "" { policy = "read" }'
+Shop = dict[tuple[str, str], Instance]
+
+
+def start_shop(mesh: Mesh) -> Shop:
+    mesh.configure("proxy-defaults", "global", MeshGateway={"Mode": "local"})
+    mesh.intention("*", "*", "allow")
+    for name in ("checkout", "search", "payments"):
+        mesh.configure("service-defaults", name, Protocol="http")
+    for name in ("payments", "ledger"):
+        mesh.configure("service-resolver", name, Failover={"*": {"Datacenters": ["virginia"]}})
+    shop = {
+        (name, dc): scraped_service(mesh, mesh.world.gateways(dc)[0], name, *map(upstream, called))
+        for (name, dc), called in CALLS.items()
+    }
+    for caller, called in CALLS.items():
+        for name in called:
+            shop[caller].reaches(name, name)
+    return shop
+
+
+@contextlib.contextmanager
+def steady_traffic(shop: Shop) -> Iterator[None]:
+    stopped = threading.Event()
+
+    def send(api: Api, name: str, rate: int) -> None:
+        started = time.monotonic()
+        for number in itertools.count():
+            if stopped.wait(started + number / rate - time.monotonic()):
+                return
+            headers = {
+                "x-respond-status": "500" if name == "search" and number % 10 == 0 else "200",
+                "x-respond-after-ms": "120" if name == "payments" else "0",
+            }
+            pool.submit(api.request, "GET", "/", headers=headers)
+
+    with ThreadPoolExecutor(64) as pool:
+        for caller, called in CALLS.items():
+            for name, rate in called.items():
+                pool.submit(send, shop[caller].upstreams[name], name, rate)
+        try:
+            yield
+        finally:
+            stopped.set()
+
+
+def about(value: float) -> tuple[float, float]:
+    return 0.95 * value, 1.05 * value
+
+
+def fail_over(console: Console, shop: Shop) -> None:
+    for name in ("payments", "ledger"):
+        shop[name, "frankfurt"].kill()
+    console.page.wait_for_timeout(60_000)
+    for name, rate in CALLS["checkout", "frankfurt"].items():
+        caller = "checkout frankfurt"
+        shows_call(console, caller, f"{name} virginia", Rate=about(rate), State="Failover")
+        shows_call(console, caller, f"{name} frankfurt", State="Skipped")
+
+
+def test_the_graph_follows_a_failover_and_an_outage() -> None:
+    datacenters = (DatacenterSpec("frankfurt"), DatacenterSpec("virginia"))
+    spec = WorldSpec(datacenters, acl=AclSpec(), log_level="INFO", agent_config={"ui": True})
+    with running_world(spec, ready_s=WAIT_TIMEOUT_S) as world, chromium() as browser:
+        mesh, (here, there) = Mesh(world), world.gateways()
+        shop = start_shop(mesh)
+        mesh.service(there, "prometheus", Port=PORT)
+        central = scraped_service(mesh, here, "prometheus", upstream("prometheus", "virginia"))
+        start_prometheus(mesh, there, every="5s")
+        prometheus = start_prometheus(mesh, here, central.upstream_ports["prometheus"], "5s")
+        token = token_with(mesh.primary, "viewer", VIEWER)
+        with steady_traffic(shop), tab(browser, world.url(here), token) as console:
+            console.visit("traffic")
+            shows_call(console, "storefront virginia", "checkout virginia", State="Configured")
+            photograph(console, "traffic-without-prometheus")
+            connect_console(mesh, here)
+            console.page.wait_for_timeout(60_000)
+            for (caller, dc), called in CALLS.items():
+                for name, rate in called.items():
+                    errors = about(10 if name == "search" else 0)
+                    shows_call(
+                        console, f"{caller} {dc}", f"{name} {dc}", Rate=about(rate), Errors=errors
+                    )
+            shows_call(console, "checkout virginia", "payments virginia", p50=(100, 250))
+            photograph(console, "traffic-before-failover")
+
+            fail_over(console, shop)
+            photograph(console, "traffic")
+            console.page.locator(".site", has_text="payments").first.click()
+            console.shows("Traffic of payments")
+            photograph(console, "traffic-focus")
+
+            console.visit("traffic")
+            world.envoy(there).kill()
+            expect(
+                console.page.get_by_label("ledger in virginia: Unknown", exact=True)
+            ).to_be_visible()
+            console.shows("Test the path to virginia")
+            photograph(console, "broken-traffic-datacenter")
+            prometheus.kill()
+            console.shows("Prometheus cannot be queried")
+            photograph(console, "broken-traffic-prometheus")
