@@ -17,7 +17,8 @@ hooks:
   - scripts/site_hooks.py
 
 plugins:
-  - search
+  - search:
+      separator: '[\s\-,:=()"/]+|\.(?!\d)' # Finds the parts of settings, metrics and paths
   - offline
 
 theme:

@@ -22,6 +22,7 @@ ROOT_PAGES = {
 """Files outside docs/, and their paths on the site."""
 DECISIONS = "adr/index.md"
 RELATIVE_LINK = re.compile(r"(?<=\]\()[\w./-]+(?=[#)])")
+NUMBERED_ITEM = re.compile(r"(?m)^\d\. .*\n(?:\n* {3}.*\n)+")
 
 
 def on_config(config: MkDocsConfig) -> None:
@@ -54,4 +55,9 @@ def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
             moved.get(target) or posixpath.relpath(target, "docs"), folder or "."
         )
 
-    return RELATIVE_LINK.sub(translate, markdown)
+    return RELATIVE_LINK.sub(translate, NUMBERED_ITEM.sub(_indent_item, markdown))
+
+
+def _indent_item(item: re.Match[str]) -> str:
+    """Python-Markdown needs four spaces for the further blocks of an item, where GitHub needs three."""
+    return item[0].replace("\n   ", "\n    ") + "\n" if "\n\n" in item[0] else item[0]

@@ -27,12 +27,18 @@ def test_links_into_and_out_of_the_readme_stay_on_the_site(site: Path) -> None:
     assert 'href="migrating.html"' in (site / "overview.html").read_text()
 
 
+def test_a_code_block_does_not_restart_a_numbered_list(site: Path) -> None:
+    section = (site / "architecture.html").read_text().partition('id="an-http-endpoint"')[2]
+    assert section.partition("<h3")[0].count("<ol>") == 1
+
+
 @pytest.mark.peer
 def test_the_search_finds_a_runbook_without_a_network(site: Path) -> None:
     with chromium() as browser:
         page, requested = browser.new_page(viewport=DESKTOP), []
         page.on("request", lambda request: requested.append(request.url))
         page.goto((site / "index.html").as_uri())
+        page.get_by_role("textbox", name="Search").click()
         expect(page.locator(".md-search-result__meta")).to_have_text("Type to start searching")
         page.get_by_role("textbox", name="Search").press_sequentially("lost quorum")
         page.locator(".md-search-result__link[href*='lost-quorum']").first.click()
