@@ -242,6 +242,8 @@ def _findings(site: Site, host: Host, path: str) -> set[str]:
         return {
             f"one of several causes: {cause['ID']} {cause['Problem']['Cause']}" for cause in causes
         }
+    if causes and causes[0]["ID"].startswith("link/"):
+        return {f"the network is blamed: {causes[0]['Problem']}"}
     rows = [report, *report.get("Datacenters", ()), *report.get("Links", ())]
     problems = [p for row in rows for p in (row, row.get("Problem"), *row.get("Problems", ())) if p]
     return {" ".join((p["Cause"], *p.get("Suspects", ()))) for p in problems if "Cause" in p}

@@ -74,8 +74,10 @@ def _fault(failure: dict[str, Any], here: str, there: str, own_gateways: dict[st
         return f"{_BETWEEN[cause]}/"
     if cause in _HERE:
         return f"{_HERE[cause]}/{here}"
-    if cause in _FIRST_GATEWAY and "Gateway" in failure:
+    place = failure.get("GatewayOf", there)
+    if cause in _FIRST_GATEWAY:
         # A server dials the primary's gateways when its own fail, and a firewall may forbid that.
         are_down = own_gateways and not any(own_gateways.values())
-        return f"{GATEWAY}/{here if are_down or failure['Gateway'] in own_gateways else there}"
-    return f"{_THERE.get(cause, DATACENTER)}/{failure.get('GatewayOf', there)}"
+        is_ours = failure.get("Gateway", failure.get("Address")) in own_gateways
+        return f"{GATEWAY}/{here if are_down or is_ours else place}"
+    return f"{_THERE.get(cause, DATACENTER)}/{place}"

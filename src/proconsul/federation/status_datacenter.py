@@ -87,6 +87,7 @@ class DatacenterStatus:
         if self._is_own:
             for gateway, outcome in self._through.items():
                 failure = own_gateway(gateway, outcome, self._group)
+                failure = failure and replace(failure, gateway_of=name)
                 self._through[gateway] = replace(outcome, failure=failure)
 
     async def _check_permissions(self) -> Failure | None:
