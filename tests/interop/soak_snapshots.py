@@ -3,20 +3,61 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 import time
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 from acl_support import cli
-from agent_support import OURS, THEIRS, Agents, ready, until
+from agent_support import OURS, THEIRS, Agents, free_address, ready, until
 from quorum_support import Cluster, insist
 from s3_support import s3_server
 from snapshots_support import listed, next_good, reload, report, snapshot
 
+from proconsul.cli.main import main
+
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(600)]
+
+
+def test_a_datacenter_of_setup_is_rebuilt_from_a_snapshot_alone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def run(line: str, status: int = 0) -> str:
+        found, output = main(line.split()), "".join(capsys.readouterr())
+        assert found == status, output
+        return output
+
+    def start(stack: ExitStack, name: str, flags: str) -> str:
+        address, config = free_address(), tmp_path / name / "config"
+        run(f"setup -dir {config.parent} -address {address} {flags}")
+        log = stack.enter_context((tmp_path / f"{name}.log").open("w"))
+        argv = [*OURS, "agent", f"-config-dir={config}", f"-client={address}"]
+        stack.callback(stack.enter_context(subprocess.Popen(argv, stdout=log, stderr=log)).kill)
+        if (token := config / "tokens/management").exists():
+            monkeypatch.setenv("CONSUL_HTTP_TOKEN", token.read_text().strip())
+            monkeypatch.setenv("CONSUL_HTTP_ADDR", f"{address}:8500")
+        until(lambda: address in run("catalog nodes"), step=0.5)
+        return address
+
+    file = tmp_path / "last.snap"
+    with ExitStack() as stack:
+        start(stack, "old", "-node s1")
+        for line in ("tls ca rotate", "kv put kept yes", f"snapshot save {file}"):
+            run(line)
+    wrong = f"setup -dir {tmp_path}/wrong -address {free_address()} -from-snapshot {file}"
+    assert "(s1)" in run(f"{wrong} -node other", 1)
+    assert "add -datacenter dc1" in run(f"{wrong} -node s1 -datacenter dc2", 1)
+    with ExitStack() as stack:
+        address = start(stack, "new", f"-node s1 -from-snapshot {file}")
+        run(f"snapshot restore {file}")
+        assert run("kv get kept") == "yes\n"
+        (line,) = re.findall(r"proconsul1_\S+", run("federation invite dc1 -role server"))
+        start(stack, "second", f"-node s2 -join {line}")
+        run("tls ca rotate -timeout 90s")
+        until(lambda: address in run("catalog nodes"), step=0.5)
 
 
 def test_the_schedule_survives_elections_restarts_and_restores(tmp_path: Path) -> None:

@@ -50,6 +50,7 @@ def test_a_lost_datacenter_is_restored_from_s3(
         monkeypatch.setenv("AWS_ACCESS_KEY_ID", KEY_ID)
         monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET)
         monkeypatch.setenv("AWS_CA_BUNDLE", s3.settings["s3_ca_file"])
+        assert "is of dc2" in cli(new, OURS, "snapshot", "restore", listed(new)[0])[2]
         snapshot(new, "restore", f"-aws-s3-endpoint={s3.settings['s3_endpoint']}", backup)
         assert call_json(new, "GET", "/v1/kv/kept?raw") == 42
 

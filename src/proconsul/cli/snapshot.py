@@ -68,8 +68,26 @@ def _save(parsed: Parsed) -> int:
     return 0
 
 
+def _check_datacenter(path: Path, client: Client) -> None:
+    """Refuses a scheduled snapshot of another datacenter, which is easily picked from a shared bucket."""
+    from proconsul.domain.scheduled_snapshots import parse_name
+
+    if name := parse_name(path.name):
+        with error_prefix("Error finding the agent's datacenter (-datacenter names it)"):
+            target = (
+                client.settings.datacenter or client.get("/v1/agent/self")["Config"]["Datacenter"]
+            )
+        if target != name.datacenter:
+            raise CommandError(
+                f"This snapshot is of {name.datacenter}, and would replace the data of {target}. "
+                "Choose another one, or add -force"
+            )
+
+
 def _restore(parsed: Parsed) -> int:
     client = connect(parsed)
+    if not parsed["force"]:
+        _check_datacenter(file_argument(parsed), client)
     with open_snapshot(parsed) as file, error_prefix("Error restoring snapshot"):
         client.upload(_PATH, file, {"force": "true"} if parsed["force"] else None)
     out("Restored snapshot")
@@ -111,7 +129,10 @@ Usage: proconsul snapshot restore [options] FILE
   FILE may also be s3://BUCKET/KEY, as `proconsul snapshot list` prints it.""",
     run=_restore,
     flags=(
-        bool_flag("force", "Restore it even if it uses features that proconsul lacks."),
+        bool_flag(
+            "force",
+            "Restore it even if it is named after another datacenter, or uses features that proconsul lacks.",
+        ),
         *STORE_FLAGS,
         *API_FLAGS,
     ),
