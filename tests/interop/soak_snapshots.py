@@ -13,11 +13,13 @@ from pathlib import Path
 import pytest
 from acl_support import cli
 from agent_support import OURS, THEIRS, Agents, free_address, ready, until
+from console_browser import Console, chromium
 from quorum_support import Cluster, insist
 from s3_support import s3_server
 from snapshots_support import listed, next_good, reload, report, snapshot
 
 from proconsul.cli.main import main
+from proconsul.testing.ports import free_port
 
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(600)]
 
@@ -75,13 +77,30 @@ def test_the_schedule_survives_elections_restarts_and_restores(tmp_path: Path) -
                 server.stop()
             for server in victims:
                 server.start()
-            cluster.settled()
+            cluster.leader()
             time.sleep(6)
             assert next_good(client) == second
             assert listed(victims[0]) == [first["Location"], second["Location"]]
         for server in cluster.servers:
             reload(server, snapshot={"retain": 1, "interval": "2s"})
         until(lambda: not Path(first["Location"]).exists())
+
+
+def test_the_console_shows_missing_failing_and_good_snapshots(tmp_path: Path) -> None:
+    port = free_port()
+    with closing(Agents(tmp_path)) as agents, chromium() as browser:
+        server = ready(agents.server(OURS, "s"))
+        listeners = {"client_addr": "127.0.0.1", "ports": {"http": port, "dns": -1}}
+        client = agents.client(OURS, "client", server, ui=True, **listeners)
+        until(lambda: "agent running" in client.log())
+        console = Console(browser.new_page(), f"http://127.0.0.1:{port}")
+        console.visit("servers")
+        console.shows("No snapshots are scheduled")
+        reload(server, local_storage={"path": "/sys/backups"})
+        console.shows("ReadWritePaths=/sys/backups")
+        console.shows("No good snapshot yet")
+        reload(server, local_storage={})
+        console.shows("Last good snapshot")
 
 
 def test_a_server_of_consul_stays_in_the_quorum_and_reads_the_files(tmp_path: Path) -> None:

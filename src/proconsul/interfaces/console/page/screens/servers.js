@@ -32,8 +32,8 @@ function overview(report) {
   return html`
     ${View === "unreachable" && notice("bad", `Datacenter ${Datacenter} does not answer`, age)}
     ${View === "live" && quorum(report)}
-    ${View === "live" && snapshots(report)}
     ${Advice.map((advice) => notice(toneOf(advice.Severity), prose(advice.Reason), remedy(advice.Remedy)))}
+    ${View === "live" && snapshots(report)}
     <div class="tiles">
       ${Servers.map((server) => serverCard(server, Datacenter, View === "live"))}
       ${Autopilot && card("Autopilot", autopilot(Autopilot))}
