@@ -37,7 +37,7 @@ def _show_impact(parsed: Parsed, report: dict[str, Any]) -> None:
             links.setdefault(fault, []).append("/".join(ends))
     for fault, cut in list(links.items())[:FAULTS_MAX]:
         part, routes = fault.strip("/").replace("/", " of "), ", ".join(cut).replace("/", " to ")
-        out("\n".join(["", f"Cause: {part}, on the route from {routes}", *affected(parsed, cut)]))
+        out("\n".join(["", f"Cause: {part} (cuts {routes})", *affected(parsed, cut)]))
 
 
 def render(report: dict[str, Any]) -> Iterator[str]:
@@ -63,17 +63,24 @@ def render(report: dict[str, Any]) -> Iterator[str]:
             *(_summary(row) for row in report["Datacenters"]),
         ]
     )
-    # Each fault is explained under one datacenter. Our own knows most about its parts.
-    explained_under: dict[str, str] = {}
-    for row in sorted(report["Datacenters"], key=lambda row: not row["Local"]):
-        for failure in (row, *row.get("Problems", ()), *row["Gateways"]):
-            if "Fault" in failure:
-                explained_under.setdefault(failure["Fault"], row["Datacenter"])
+    explained_under = _places_of_faults(report["Datacenters"])
     for row in report["Datacenters"]:
         elsewhere = {
             fault: name for fault, name in explained_under.items() if name != row["Datacenter"]
         }
         yield from _details(row, elsewhere)
+
+
+def _places_of_faults(rows: list[dict[str, Any]]) -> dict[str, str]:
+    """Returns the datacenter under which each fault is explained: one whose calls it stops, ours first."""
+    rows = sorted(rows, key=lambda row: not row["Local"])
+    failures = [(failure, row) for row in rows for failure in (row, *row.get("Problems", ()))]
+    failures += ((gateway, row) for row in rows for gateway in row["Gateways"])
+    return {
+        failure["Fault"]: row["Datacenter"]
+        for failure, row in reversed(failures)
+        if "Fault" in failure
+    }
 
 
 def _promotion(status: dict[str, Any]) -> Iterator[str]:
