@@ -51,6 +51,12 @@ def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "\n".join(lines) if rows else ""
 
 
+def name_cell(names: Sequence[str], type_name: str, default: str, *more: str) -> str:
+    """Returns names with their facts below them. Further columns would leave no room for the meaning."""
+    facts = (type_name, default if default in ("", "required") else f"default: {default}", *more)
+    return f"**{code(*names, separator='<br>')}**<br>{' · '.join(filter(None, facts))}"
+
+
 def code(*names: str, separator: str = ", ") -> str:
     return separator.join(f"`{name}`" for name in names)
 

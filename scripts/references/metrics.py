@@ -73,10 +73,11 @@ def render() -> Iterator[str]:
     for topic, of_topic in groupby(metrics(), key=lambda metric: metric.topic):
         yield f"## {topic}"
         yield md.read(FILE)[topic].get("_", "")
-        head = ("Name, and name in Prometheus", "Type", "Unit", "Labels", "Meaning")
+        head = ("Name, and name in Prometheus", "Type, unit and meaning")
         yield md.table(head, map(_row, of_topic))
 
 
 def _row(metric: Metric) -> tuple[str, ...]:
     names = md.code(metric.name, metric.prometheus_name, separator="<br>")
-    return names, metric.type, metric.unit, md.code(*metric.labels), metric.meaning
+    labels = f" · labels {md.code(*metric.labels)}" if metric.labels else ""
+    return names, f"**{metric.type}** · {metric.unit}{labels}<br>{metric.meaning}"

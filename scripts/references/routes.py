@@ -46,6 +46,7 @@ _EXAMPLES = {
     "method": "ci",
     "name": "web",
     "node": "app1",
+    "path": "api/v1/query",
     "profile": "goroutine",
     "query": "nearest",
     "secondary": "dc2",

@@ -161,14 +161,10 @@ def _default(key: str) -> str:
 
 def _row(setting: Setting) -> list[str]:
     key, changes, renamed = setting.key, effect(setting.key), aliases()
-    flags = [f"-{flag}" for flag, target, _ in FLAGS if renamed.get(target, target) == key]
-    return [
-        md.code(key, *flags, separator="<br>"),
-        TYPES[key].replace("float64", "number"),
-        setting.default,
-        "yes" if changes.reloadable and not changes.needs_restart else "no",
-        setting.meaning,
-    ]
+    flags = [f"flag `-{flag}`" for flag, target, _ in FLAGS if renamed.get(target, target) == key]
+    reload = "reloadable" if changes.reloadable and not changes.needs_restart else ""
+    type_name = TYPES[key].replace("float64", "number")
+    return [md.name_cell([key], type_name, setting.default, reload, *flags), setting.meaning]
 
 
 def _reasons(title: str, reasons: Mapping[str, str]) -> str:
@@ -183,7 +179,7 @@ def render() -> Iterator[str]:
         yield f"## {md.code(topic) if topic in ROOT else topic}"
         yield md.read(FILE)[topic].get("_", "")
         rows = (_row(setting) for setting in described if setting.topic == topic)
-        yield md.table(("Setting and flag", "Type", "Default", "Reload", "Meaning"), rows)
+        yield md.table(("Setting", "Meaning"), rows)
     yield "## Older names"
     yield "They still work. If both names are set, the present one counts."
     yield _reasons("Present name", {old: md.code(new) for old, new in aliases().items()})

@@ -80,8 +80,8 @@ class FieldTables:
                     self.anchors[inner] = md.anchor(nested[inner])
                 type_name = f"[{type_name}]({self.anchors[inner]})"
             meaning, default = md.meaning_and_default(description, default)
-            rows.append((md.code(*names, separator="<br>"), type_name, default, meaning))
-        yield md.table(("Field", "Type", "Default", "Meaning"), rows)
+            rows.append((md.name_cell(names, type_name, default), meaning))
+        yield md.table(("Field", "Meaning"), rows)
         for inner, title in nested.items():
             yield f"#### {title}"
             yield from self.render(inner, f"{title}.")

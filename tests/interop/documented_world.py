@@ -81,8 +81,8 @@ class DocumentedWorld:
         self._gossip_key = new_gossip_key()
         config = acls(agent=MASTER) | {
             "agent_ca": {"enabled": True},
+            "audit": {"enabled": True, "sink": {"file": {"path": "audit.json"}}},
             "connect": {"enabled": True},
-            "ui_config": {"enabled": True},
             "encrypt": self._gossip_key,
             "telemetry": {
                 "prometheus_retention_time": "1h",
@@ -94,6 +94,9 @@ class DocumentedWorld:
             OURS, "server1", server=True, bootstrap=True, performance=STEADY, **config
         )
         self.client = agents.make(OURS, "app1", retry_join=[self.server.address], **config)
+        # Any HTTP server will do as the backend for metrics: this one responds with an empty list.
+        backend = {"base_url": f"http://{self.server.address}:8500/v1/health/node"}
+        self.client.config["ui_config"] = {"enabled": True, "metrics_proxy": backend}
         name = AgentName("dc1", "server1", True, (self.server.address,))
         tls_files.create_first(self.server.path / "data", name=name)
         acl_ready(self.server.start())

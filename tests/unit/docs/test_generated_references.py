@@ -19,7 +19,7 @@ from proconsul.domain import ca_config, watches
 from proconsul.domain.acl.rules import Resource
 from proconsul.domain.config_entries.kinds import MeshConfigEntry
 
-NOT_VARIED = ("auto_config",)
+NOT_VARIED = ("auto_config", "audit.*.type", "audit.*.format", "audit.*.delivery_guarantee")
 """The generator finds no valid change of these, so the page says that a reload does not apply them."""
 
 
