@@ -12,13 +12,14 @@ CONSOLE := src/proconsul/interfaces/console
 NODE_BIN := .peers/console-tools/node_modules/.bin
 
 .PHONY: help setup demo test unit interop interop-current e2e soak fuzz explore sim lint lint-console format screenshots bench hold lock peers clean
-.PHONY: test-all test-rest lint-types lint-python coverage
+.PHONY: test-all test-rest lint-types lint-python coverage dist
 
 help:
 	@echo "make demo [ONCE=1]  federate two datacenters through Envoy gateways, and prove it"
 	@echo "make test           linters, unit tests, simulations and one real federation; needs no root"
 	@echo "make test-all       also slow simulations, real Consul and other peers, and network namespaces; as root"
 	@echo "make coverage       branch coverage of the tests and their agents, into build/coverage"
+	@echo "make dist           the wheel and the Debian packages, into dist"
 	@echo "make soak           longer proofs than CI has time for, over an hour"
 	@echo "make interop-current CONSUL=path   all roles and a rolling migration beside that Consul"
 	@echo "make setup          .venv with the locked dependencies (the others run it first)"
@@ -130,7 +131,7 @@ lint-python: setup
 	$(BIN)/lint-imports --no-cache
 	$(BIN)/deptry src
 	$(BIN)/vulture
-	$(BIN)/codespell src tests bench docs scripts Makefile *.md
+	$(BIN)/codespell src tests bench docs packaging scripts Makefile *.md
 	@# By far the slowest of them: on both cores, only where there is something for it to find, and
 	@# without the rules that ruff has too and that cost most
 	git grep -lw 'async def' -- 'src/*.py' | \
@@ -165,6 +166,10 @@ bench: setup peers
 
 hold: setup peers
 	$(BIN)/python -m bench.hold $(ARGS)
+
+dist:
+	$(if $(DIST),,rm -rf dist)
+	$(or $(PYTHON),python3) packaging/build.py $(DIST)
 
 lock:
 	scripts/lock

@@ -80,6 +80,7 @@ nav:
       - Secure:
           - Keep an audit log: audit-log.md
           - Use your own CA: own-ca.md
+          - Run it in containers: containers.md
           - Log in with JWTs: logins.md
           - Join clients with a JWT: auto-config.md
       - Run the mesh:

@@ -1,7 +1,7 @@
 """proconsul: service networking for several datacenters, wire-compatible with Consul."""
 
 VERSION = "0.1.0"
-"""This distribution's own version."""
+"""This distribution's own version. The wheel and the Debian packages take it from here."""
 
 __version__ = VERSION
 

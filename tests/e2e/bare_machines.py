@@ -1,30 +1,36 @@
 """Machines on which the installation guides are typed, and the packages for them.
 
-The machines are namespaces with an /etc, /opt and /var/lib of their own. They lack systemd, sshd and dig.
-Small programs stand in for `scp`, `dig` and `systemctl`, which starts what the unit says as the unit's user.
+Each machine is a container that boots systemd from a minimal Debian, and reaches no registry. Small
+programs stand in for `scp` and `dig`.
 """
 
 from __future__ import annotations
 
+import fcntl
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
-from typed_machines import Machine
+from typed_machines import Machine, until_seen
 
+from proconsul import VERSION
 from proconsul.testing import peers
 
 ROOT = Path(__file__).parents[2]
 BLOCK = re.compile(r"<!-- step: (\w+) -->\n```sh\n(.*?)```", re.DOTALL)
+IN_ROOT = Path(__file__).with_name("in-root")
 STAND_INS = Path(__file__).with_name("stand_ins")
-VOLATILE = shutil.ignore_patterns("__pycache__", "netns")
-"""Other tests create and remove files in these directories, which would break a copy."""
 SLOW_S = 240.0
-OLD, NEW = "0.1.0", "0.2.0"
+OLD, NEW = VERSION, "99.0.0"
+_LOG_TO_FILES = r"""
+for directory in /run/systemd/system/proconsul{,-gateway}.service.d; do
+  mkdir -p $directory && printf '[Service]\nStandardOutput=append:/run/%%N.log\n' > $directory/log.conf
+done"""
 
 
 def steps_of(page: str) -> dict[str, str]:
@@ -34,85 +40,83 @@ def steps_of(page: str) -> dict[str, str]:
     return steps
 
 
-def _run(argv: list[str], directory: Path) -> None:
-    environment = {**os.environ, "PATH": f"/usr/bin:{os.environ['PATH']}"}
+def run(*argv: str | Path) -> str:
     done = subprocess.run(
-        argv, cwd=directory, env=environment, capture_output=True, text=True, check=False
+        argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
     )
-    if done.returncode and re.search("Could not find a version|Connection", done.stderr):
+    if done.returncode and "NewConnectionError" in done.stderr:
         peers.missing(f"the package registry cannot be reached: {done.stderr.strip()[-200:]}")
     assert done.returncode == 0, f"{argv}\n{done.stdout}\n{done.stderr}"
+    return done.stdout
 
 
-@pytest.fixture(scope="module")
+def add_layer(state: Path, script: str, *volumes: str) -> None:
+    """Runs a script in the Debian root, without a network. Its changes are in `state / "upper"`."""
+    root = peers.debian_root()
+    run("unshare", "--net", IN_ROOT, state, root, *volumes, "--", "sh", "-ec", script)
+
+
+@pytest.fixture(scope="session")
 def packages(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A directory with the wheels of two versions, and of all that they need."""
-    directory = tmp_path_factory.mktemp("packages")
-    checkout = _made(directory / "checkout")
-    shutil.copytree(ROOT / "src", checkout / "src", ignore=VOLATILE)
-    for name in ("pyproject.toml", "README.md"):
-        shutil.copy(ROOT / name, checkout)
-    build = steps_of("install.md")["build"]
-    _run(["bash", "-ec", build], checkout)
-    for path in ("pyproject.toml", "src/proconsul/__init__.py"):
-        file = checkout / path
-        file.write_text(file.read_text().replace(f'"{OLD}"', f'"{NEW}"'))
-    _run(["bash", "-ec", build.splitlines()[-1]], checkout)
-    for wheel in (checkout / "dist").iterdir():
-        shutil.copy(wheel, directory)
-    pip = str(checkout / "build/tools/bin/pip")
-    _run(
-        [
-            pip,
-            "download",
-            "--dest",
-            str(directory),
-            f"{directory}/proconsul-{OLD}-py3-none-any.whl[envoy]",
-        ],
-        directory,
-    )
-    return directory
+    """A directory with `dist`, a later version in `new`, and the layer `installed`.
 
-
-@pytest.fixture(scope="module")
-def opt(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The directory /opt of all machines, so that the slow part is done once."""
-    directory = tmp_path_factory.mktemp("opt")
-    directory.chmod(0o755)
-    return directory
-
-
-def _made(directory: Path) -> Path:
+    All workers share it. `PROCONSUL_PACKAGES` names one that is kept between runs.
+    """
+    peers.namespaces()
+    peers.debian_root()
+    base = tmp_path_factory.getbasetemp()
+    shared = base.parent if "PYTEST_XDIST_WORKER" in os.environ else base
+    directory = Path(os.environ.get("PROCONSUL_PACKAGES", shared / "packages"))
     directory.mkdir(exist_ok=True)
+    with (directory / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (directory / "done").exists():
+            steps, dist = steps_of("install.md"), directory / "dist"
+            run(*steps["build"].split(), "-C", ROOT, f"DIST={dist}", f"PYTHON={sys.executable}")
+            _repack_as_new(directory)
+            script = f"cd /mnt\n{steps['install']}{steps['envoy']}"
+            add_layer(directory / "installed", script, f"{dist}:/mnt/dist:ro")
+            (directory / "done").touch()
     return directory
 
 
-def make_bare(machine: Machine, packages: Path, opt: Path) -> None:
-    """Its own /etc, /opt and so on, and no way to the package registry but a directory."""
-    root = machine.directory / "root"
-    for path in ("etc", "var/lib", "run", "usr/local/bin"):
-        (root / path).mkdir(parents=True)
-    (root / "run/systemd/system").mkdir(parents=True)
-    shutil.copytree("/etc", root / "etc", symlinks=True, ignore=VOLATILE, dirs_exist_ok=True)
-    for path in ("etc", "var/lib", "run", "usr/local/bin"):
-        machine.types(f"mount --bind {root / path} /{path}")
-    machine.types("mkdir -p /etc/systemd/system")
-    machine.types(f"mount --bind {opt} /opt")
-    machine.types(f"export PATH={STAND_INS}:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
-    machine.types(
-        f"export PIP_NO_INDEX=1 PIP_FIND_LINKS={packages} STAND_IN_PYTHON={sys.executable}"
-    )
-    machine.types(f"export STAND_IN_MACHINES={machine.directory.parent}")
-    machine.types(f"unset PYTHONPATH VIRTUAL_ENV; umask 022; cp {packages}/proconsul-*.whl .")
+def _repack_as_new(directory: Path) -> None:
+    tree = directory / "tree"
+    run("dpkg-deb", "--raw-extract", *directory.glob("dist/proconsul_*.deb"), tree)
+    for path in (tree / "DEBIAN/control", *tree.glob("**/site-packages/proconsul/__init__.py")):
+        text = re.sub(r'(?m)^(Version: |VERSION = ")[^-"]+', rf"\g<1>{NEW}", path.read_text())
+        path.write_text(text)
+    (directory / "new").mkdir(exist_ok=True)
+    run("dpkg-deb", "-Znone", "--build", tree, directory / "new")
+    shutil.rmtree(tree)
 
 
-def install(machines: list[Machine], packages: Path, opt: Path) -> None:
-    """Types step 2 of install.md on bare machines."""
-    steps = steps_of("install.md")
+def boot(machines: list[Machine], packages: Path, *layers: Path) -> None:
+    """Boots Debian with further layers, and moves each machine's shell into it."""
+    lower = ":".join(map(str, (*layers, peers.debian_root())))
     for machine in machines:
-        make_bare(machine, packages, opt)
-    if not (opt / f"proconsul-{OLD}/bin/proconsul").exists():
-        machines[0].types(steps["install"], SLOW_S)
+        state = machine.directory / "root"
+        volumes = [
+            *(f"{state}/{name}:/{name}" for name in ("etc", "run")),
+            *(f"{packages}/{name}:/root/{name}:ro" for name in ("dist", "new")),
+            f"{STAND_INS}:/usr/local/sbin:ro",
+            f"{machine.directory.parent}:/mnt/machines",
+        ]
+        command = [str(IN_ROOT), f"{state}/overlay", lower, *volumes, "--", "/lib/systemd/systemd"]
+        # On a busy disk, dpkg needs minutes.
+        machine.types("mkdir -p root/overlay && mount -t tmpfs none root/overlay")
+        machine.types(f"setsid -f {shlex.join(command)} < /dev/null > boot.log 2>&1")
     for machine in machines:
-        machine.types(f"VERSION={OLD}")
-        assert f"proconsul v{OLD}," in machine.types(steps["prepare"])
+        until_seen(machine, "test -S root/run/systemd/private && echo booted", "booted")
+        shell = (
+            "env -i -C /root HOME=/root PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin bash"
+        )
+        machine.types(f"exec nsenter -m -p -u -i -t $(cat root/overlay/pid) {shell}")
+        # apt would consume the commands that follow it.
+        machine.types('apt-get() { command apt-get "$@" < /dev/null; }')
+        machine.types(f"set -m; umask 022; systemctl is-system-running --wait; {_LOG_TO_FILES}")
+
+
+def install(machines: list[Machine], packages: Path) -> None:
+    """Boots machines on which step 2 of install.md is done."""
+    boot(machines, packages, packages / "installed/upper")

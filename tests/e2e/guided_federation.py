@@ -110,11 +110,11 @@ class Guide:
 
 
 @contextmanager
-def guided_federation(directory: Path, packages: Path, opt: Path) -> Iterator[Guide]:
+def guided_federation(directory: Path, packages: Path) -> Iterator[Guide]:
     """Yields after a call and DNS lookups across the datacenters have worked."""
     peers.namespaces()
     with some_machines(directory, range(1, len(NAMES) + 1), documented_firewall()) as machines:
-        install(machines, packages, opt)
+        install(machines, packages)
         guide = Guide(machines)
         for name, machine in guide.machines.items():
             machine.types(f"hostname {name}")

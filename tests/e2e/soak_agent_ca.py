@@ -11,7 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from bare_machines import opt, packages
+from bare_machines import packages
 from e2e_support import measured, settles
 from guided_federation import guided_federation
 from managed_ca import STATUS, accepts, bundles, managed_spec, tls_command
@@ -22,7 +22,7 @@ from proconsul.testing.datacenters import proof
 from proconsul.testing.datacenters.waiting import Missing, until
 from proconsul.testing.worlds import DatacenterSpec, Host, World, Worlds
 
-__all__ = ["opt", "packages"]
+__all__ = ["packages"]
 
 pytestmark = [pytest.mark.netns, pytest.mark.peer, pytest.mark.timeout(900)]
 
@@ -148,9 +148,9 @@ def test_a_datacenter_that_was_off_until_all_certificates_expired_comes_back(
 
 
 def test_a_skipped_datacenter_returns_by_inviting_its_servers_again(
-    tmp_path: Path, packages: Path, opt: Path
+    tmp_path: Path, packages: Path
 ) -> None:
-    with guided_federation(tmp_path, packages, opt) as guide:
+    with guided_federation(tmp_path, packages) as guide:
         first, servers = guide.machines["s1"], ("t1", "t2", "t3")
         for name in servers:
             guide.machines[name].types("systemctl stop proconsul", SLOW_S)

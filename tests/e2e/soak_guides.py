@@ -7,13 +7,13 @@ import time
 from pathlib import Path
 
 import pytest
-from bare_machines import ROOT, SLOW_S, install, opt, packages, steps_of
+from bare_machines import ROOT, SLOW_S, install, packages, steps_of
 from guided_federation import ADDRESSES, PUBLIC, Guide, guided_federation
 from typed_machines import Machine, only_gateways, some_machines, until_seen
 
 from proconsul.testing import peers
 
-__all__ = ["opt", "packages"]
+__all__ = ["packages"]
 
 # Not marked `netns`: without the package registry it may be skipped in CI, too
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(800)]
@@ -25,13 +25,13 @@ MORE_SERVERS = re.compile(r" -server [st][23]=\S+|(?<=\b1) 2 3\b| s2 s3\b| t2:dc
 
 
 def test_the_readme_federates_two_machines_and_both_recover_from_snapshots(
-    tmp_path: Path, packages: Path, opt: Path
+    tmp_path: Path, packages: Path
 ) -> None:
     peers.namespaces()
     readme = (ROOT / "README.md").read_text(encoding="utf-8")
     here, there = readme.split("```sh\n")[1].partition("```")[0].split("\n\n")
     with some_machines(tmp_path, (1, 2), only_gateways((1,), (2,))) as machines:
-        install(machines, packages, opt)
+        install(machines, packages)
         first, second = machines
         for machine in machines:
             machine.types("hostname Same-Name.example.com")
@@ -73,14 +73,12 @@ def _until_whole(*servers: Machine) -> None:
         until_seen(server, "proconsul federation status && echo whole", r"dc2.*whole$", HEAL_S)
 
 
-def test_machines_join_without_root_or_systemd_in_any_order(
-    tmp_path: Path, packages: Path, opt: Path
-) -> None:
+def test_machines_join_without_root_or_systemd_in_any_order(tmp_path: Path, packages: Path) -> None:
     peers.namespaces()
     with some_machines(
         tmp_path, range(1, 8), only_gateways((1,), (2, 3, 4, 5), (6, 7))
     ) as machines:
-        install(machines, packages, opt)
+        install(machines, packages)
         first, gateway, *servers, lonely, late_gateway = machines
         for machine in machines:
             machine.types(f"hostname m{machine.number}")
@@ -93,7 +91,7 @@ def test_machines_join_without_root_or_systemd_in_any_order(
 
         line, other = _invite(first, "dc2"), _invite(first, "dc3")
         lonely.types(f"umask 077; proconsul setup -join {other} -role server", SLOW_S)
-        gateway.types("rm -r /run/systemd /etc/systemd")
+        gateway.types("rm -r /run/systemd/system /etc/systemd")
         join = f"proconsul setup -join {line} -role gateway"
         assert "add -no-start" in gateway.tries(join)[0]
         _run_printed(gateway, "proconsul", gateway.types(f"{join} -no-start"))
@@ -119,8 +117,8 @@ def _run_printed(machine: Machine, user: str, printed: str) -> None:
         machine.types(f"{_as(user)} {command} >> /run/printed.log 2>&1 &")
 
 
-def test_the_federation_of_the_guide_lives_on(tmp_path: Path, packages: Path, opt: Path) -> None:
-    with guided_federation(tmp_path, packages, opt) as guide:
+def test_the_federation_of_the_guide_lives_on(tmp_path: Path, packages: Path) -> None:
+    with guided_federation(tmp_path, packages) as guide:
         s1, t1, u1, web1 = (guide.machines[name] for name in ("s1", "t1", "u1", "web1"))
         web1.types("while sleep 0.1; do curl -sSm 10 localhost:5000; done > calls 2>&1 &")
         s1.types("proconsul tls ca rotate", SLOW_S)
@@ -157,15 +155,13 @@ def _enrol_again(guide: Guide, name: str, datacenter: str, damage: str) -> None:
     until_seen(t1, f"proconsul operator raft list-peers {where}", r"( true .*){3}", HEAL_S)
 
 
-def test_a_second_datacenter_joins_with_copied_files(
-    tmp_path: Path, packages: Path, opt: Path
-) -> None:
+def test_a_second_datacenter_joins_with_copied_files(tmp_path: Path, packages: Path) -> None:
     """Of the three servers in each datacenter only the first is started."""
     peers.namespaces()
     steps = {name: MORE_SERVERS.sub("", text) for name, text in steps_of("own-ca.md").items()}
     with some_machines(tmp_path, (1, 5, 6, 9), only_gateways((1, 5), (6, 9))) as machines:
         s1, gw1, t1, gw2 = machines
-        install(machines, packages, opt)
+        install(machines, packages)
         for machine in machines:
             machine.types(steps["user"])
         for step in (

@@ -7,23 +7,23 @@ import re
 from pathlib import Path
 
 import pytest
-from bare_machines import NEW, OLD, SLOW_S, install, opt, packages, steps_of
+from bare_machines import NEW, OLD, SLOW_S, install, packages, steps_of
 from guided_federation import Guide, guided_federation
 from typed_machines import Machine, some_machines, until_seen
 
 from proconsul.domain.invitations import InvitationLine
 from proconsul.testing import peers
 
-__all__ = ["opt", "packages"]
+__all__ = ["packages"]
 
 # Not marked `netns`: without the package registry it may be skipped in CI, too
 pytestmark = [pytest.mark.peer, pytest.mark.timeout(800)]
 
 
 def test_three_datacenters_need_one_command_for_each_machine(
-    tmp_path: Path, packages: Path, opt: Path
+    tmp_path: Path, packages: Path
 ) -> None:
-    with guided_federation(tmp_path, packages, opt) as guide:
+    with guided_federation(tmp_path, packages) as guide:
         assert len(guide.invitations) == 6
         for name in guide.machines:
             assert guide.log(name).count("Consul agent running!") == 1, f"{name} was restarted"
@@ -32,7 +32,9 @@ def test_three_datacenters_need_one_command_for_each_machine(
         again = guide.join("u1", "u1", guide.invitations[-1])
         assert "Kept the files" in again
         _check_secrets(guide)
-        owner = guide.machines["u1"].types("stat -c %U /proc/$(cat /run/proconsul-gateway.pid)")
+        owner = guide.machines["u1"].types(
+            "stat -c %U /proc/$(systemctl show -P MainPID proconsul-gateway)"
+        )
         assert owner == "proconsul-gateway"
         _check_no_second_cluster(guide.machines["u1"])
 
@@ -77,7 +79,7 @@ def _check_secrets(guide: Guide) -> None:
         own = machine.types(
             """cat /etc/proconsul/tokens/*; cut -sd '"' -f 2 /etc/proconsul/secrets.hcl"""
         )
-        public = machine.types("cat /run/*.log /etc/systemd/system/proconsul*") + guide.printed
+        public = machine.types("cat /run/*.log; systemctl cat 'proconsul*'") + guide.printed
         assert not [text for text in (*invitations, *own.split()) if text in public], name
         assert not machine.types("find /etc/proconsul -perm /027 -o ! -user root")
         assert not machine.types("find /var/lib/proconsul ! -user proconsul")
@@ -87,16 +89,15 @@ def _check_secrets(guide: Guide) -> None:
 
 
 def test_three_servers_are_installed_upgraded_and_taken_back(
-    tmp_path: Path, packages: Path, opt: Path
+    tmp_path: Path, packages: Path
 ) -> None:
     peers.namespaces()
     steps = steps_of("install.md") | steps_of("own-ca.md")
     with some_machines(tmp_path, range(1, 5)) as machines:
         first, second, _, web1 = machines
-        install(machines, packages, opt)
+        install(machines, packages)
         for machine in machines:
             machine.types(steps["user"])
-        assert "ruff" not in first.types("/opt/proconsul/bin/pip list")
         first.types(steps["setup"])
         for machine in machines[:3]:
             assert "Configuration is valid!" in machine.types(steps["start"])
@@ -116,15 +117,13 @@ def test_three_servers_are_installed_upgraded_and_taken_back(
 
 def _upgrade(machines: list[Machine], steps: dict[str, str]) -> None:
     first = machines[0]
-    first.types(steps["upgrade"], SLOW_S)
     listed = first.types(steps["backup"])
     leader = re.search(r"^s(\d) .* leader ", listed, re.MULTILINE)
     assert leader
     in_order = sorted(machines, key=lambda machine: machine.number == int(leader[1]))
-    for step, version in (("switch", NEW), ("back", OLD)):
+    for step, version in (("upgrade", NEW), ("back", OLD)):
         for done, machine in enumerate(in_order, 1):
-            # The link is in /opt, which the machines share here
-            machine.types(f"VERSION={NEW}; {steps[step]}", SLOW_S)
+            machine.types(steps[step], SLOW_S)
             first.types(steps["healthy"], SLOW_S)
             until_seen(first, "proconsul members -detailed", rf"(proconsul={version}.*){{{done}}}")
     first.types(steps["refetch"], SLOW_S)

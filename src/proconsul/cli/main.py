@@ -6,6 +6,7 @@ program's name (`proconsul`, or `consul` through a link) makes no difference.
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Sequence
 from importlib import import_module
@@ -225,6 +226,11 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def _dispatch(args: list[str]) -> int:
+    if line := os.environ.get("COMP_LINE"):  # The protocol of bash's `complete -C`, as in Consul.
+        cursor = os.environ.get("COMP_POINT", "")
+        for word in _completions(line[: int(cursor)] if cursor.isdecimal() else line):
+            out(word)
+        return 0
     if args and args[0] in _VERSION:
         return _run("version", [])
     if not args or args[0] in _HELP:
@@ -273,6 +279,20 @@ def _run(name: str, args: list[str]) -> int:
     except CommandError as error:
         err(str(error))
     return command.failed
+
+
+def _completions(line: str) -> list[str]:
+    """Returns the subcommands or flags that begin like the last word of an unfinished command line."""
+    before, _, prefix = line.rpartition(" ")
+    typed = before.split()[1:]
+    candidates: set[str] = set()
+    for name in COMMANDS:
+        words = name.split()
+        if len(typed) < len(words) and words[: len(typed)] == typed:
+            candidates.add(words[len(typed)])
+        elif prefix.startswith("-") and typed[: len(words)] == words:
+            candidates.update(f"-{flag.name}" for flag in load_command(name).flags)
+    return sorted(word for word in candidates if word.startswith(prefix))
 
 
 def _before_terminator(args: list[str]) -> list[str]:

@@ -19,7 +19,7 @@ from proconsul.util.address import host_port
 
 SKEW_S_MAX = 30.0
 """Half of the minute by which the mesh's certificates are backdated (`pki.ca.BACKDATE`)."""
-_UNIT_FILE = "/etc/systemd/system/proconsul-gateway.service"
+_UNIT_FILE = "/etc/systemd/system/proconsul-gateway.service.d/10-setup.conf"
 _TOKEN_FILE = "/etc/proconsul/tokens/gateway"
 _RESTART_UNIT = "`systemctl restart proconsul-gateway`"
 

@@ -94,6 +94,29 @@ def terraform_plugins() -> Path:
     return _from_conda("plugins")
 
 
+def actionlint() -> str:
+    """Returns the path of the linter for GitHub's workflows."""
+    return str(_from_conda("bin/actionlint"))
+
+
+def shellcheck() -> str:
+    """Returns the path of the linter for shell scripts."""
+    return str(_from_conda("bin/shellcheck"))
+
+
+def docker_compose() -> str:
+    """Returns the path of Docker Compose, which can validate its files without an engine."""
+    return str(_from_conda("bin/docker-compose"))
+
+
+def debian_root() -> Path:
+    """Returns the root directory of a minimal Debian, which must not be changed."""
+    for path in _fetch(Path(".peers/debian")):
+        if path.exists():
+            return path
+    return missing("no Debian in .peers: run scripts/get-peers as root")
+
+
 def etcd() -> str:
     """Returns the path of etcd, which only `make soak` installs."""
     return str(_from_conda("bin/etcd"))

@@ -126,7 +126,7 @@ def test_wrong_options_write_nothing(options: list[str], complaint: str, capsys:
 @pytest.mark.parametrize("name", ["proconsul", "proconsul-gateway"])
 def test_systemd_accepts_the_unit_and_finds_it_hardened(name: str) -> None:
     assert main(["setup", "-output", "dc1"]) == 0
-    Path("dc1/proconsul-gateway.service").write_text(gateway_unit(["/bin/true", "[::1]:8443"]))
+    Path("dc1/proconsul-gateway.service").write_text(gateway_unit("/bin/true"))
     (unit,) = Path().rglob(f"{name}.service")
     # Of the unit alone: other units of the machine are not our business
     checked = subprocess.run(

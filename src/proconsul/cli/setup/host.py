@@ -20,6 +20,7 @@ from proconsul.config import sockaddr
 from proconsul.util.address import Address, host_port
 
 UNIT_DIRECTORY = Path("/etc/systemd/system")
+PACKAGED_UNIT_DIRECTORY = Path("/usr/lib/systemd/system")
 
 
 def default_name() -> str:

@@ -49,13 +49,22 @@ def _url(addresses: Sequence[ListenAddress]) -> str:
 
 
 def write_units(plan: Plan, config: AgentConfig) -> None:
-    """Writes the systemd units, if the machine has a directory for them."""
+    """Writes the gateway's drop-in, and the units that no package has installed, if there is systemd."""
     if not host.UNIT_DIRECTORY.is_dir():
         return
     for name, command in _commands(plan, config).items():
         is_agent = name == texts.AGENT_UNIT
-        unit = texts.agent_unit(command[0]) if is_agent else texts.gateway_unit(command)
-        tls_files.write(host.UNIT_DIRECTORY / f"{name}.service", unit, 0o644)
+        unit = (texts.agent_unit if is_agent else texts.gateway_unit)(command[0])
+        own = host.UNIT_DIRECTORY / f"{name}.service"
+        packaged = host.PACKAGED_UNIT_DIRECTORY / own.name
+        if packaged.exists() and packaged.read_bytes() == unit.encode():
+            own.unlink(missing_ok=True)  # It would hide the changes of later packages.
+        else:
+            tls_files.write(own, unit, 0o644)
+        if not is_agent:
+            # The name sorts before override.conf, so that `systemctl edit` wins.
+            drop_in = own.with_suffix(".service.d") / "10-setup.conf"
+            tls_files.write(drop_in, texts.gateway_drop_in(command), 0o644)
 
 
 def print_commands(plan: Plan, config: AgentConfig) -> None:

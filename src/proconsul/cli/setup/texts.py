@@ -197,10 +197,15 @@ User={USER}
 {_SANDBOX}"""
 
 
-def gateway_unit(command: Sequence[str]) -> str:
-    """Returns the gateway's systemd unit."""
+def gateway_drop_in(command: Sequence[str]) -> str:
+    """Returns the settings of the gateway's unit that depend on the machine."""
     # Only the agent's user can open its Unix sockets.
     user = USER if any(word.startswith("unix://") for word in command) else GATEWAY_USER
+    return f"[Service]\nExecStart=\nExecStart={shlex.join(command)}\nUser={user}\n"
+
+
+def gateway_unit(program: str) -> str:
+    """Returns the gateway's systemd unit. `program` is the absolute path of the command."""
     return f"""\
 [Unit]
 Description=proconsul mesh gateway
@@ -211,7 +216,9 @@ After=network-online.target
 StartLimitIntervalSec=0
 
 [Service]
-ExecStart={shlex.join(command)}
+# `proconsul setup` replaces this in a drop-in, with the addresses of the machine.
+ExecStart={shlex.quote(program)} connect envoy -gateway=mesh -register -expose-servers \\
+  -address '{{{{ GetPrivateIP }}}}:8443' -token-file {CONFIG_DIRECTORY}/tokens/gateway
 Restart=always
 RestartSec=2
 
@@ -223,5 +230,5 @@ SystemCallFilter=mincore
 
 # Envoy may face the internet, so it must not read the agent's keys and tokens.
 InaccessiblePaths=-{CONFIG_DIRECTORY}/{SECRETS_FILE} -{CONFIG_DIRECTORY}/{FIRST_START_FILE}
-User={user}
+User={GATEWAY_USER}
 {_SANDBOX}"""

@@ -85,7 +85,7 @@ class CloudProvider(Struct, frozen=True):
         except ImportError:
             raise DiscoveryError(
                 f"discover-{self.name}: apache-libcloud is not installed: install the extra "
-                "`cloud` (pip install 'proconsul[cloud]')"
+                "`cloud` (pip install apache-libcloud)"
             ) from None
         secrets: Secrets = [value for key, value in args.items() if is_secret(key)]
         secrets += [os.environ.get(key, "") for key in self.environment]

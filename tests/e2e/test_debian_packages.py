@@ -1,0 +1,72 @@
+"""The packages of `make dist` under real dpkg and systemd, in a fresh Debian without a network."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+from bare_machines import NEW, OLD, ROOT, SLOW_S, install, packages, steps_of
+from typed_machines import Machine, some_machines, until_seen
+
+__all__ = ["packages"]
+
+pytestmark = [pytest.mark.peer, pytest.mark.timeout(800)]
+
+STEPS = steps_of("install.md")
+STATES = "systemctl is-active proconsul proconsul-gateway | xargs"
+ENVOY_PID = "systemctl show -P MainPID proconsul-gateway"
+CONTENTS = "tar -c --sort=name -C / etc/proconsul var/lib/proconsul | sha256sum"
+
+
+def test_only_the_locked_runtime_dependencies_are_installed(packages: Path) -> None:
+    found = packages.glob("installed/upper/usr/lib/proconsul/lib/*/*/*.dist-info")
+    installed = {path.stem.lower().replace("-", "==").replace("_", "-") for path in found}
+    listed, locked = (
+        set(re.findall(r"(?m)^\S+==\S+", path.read_text()))
+        for path in (packages / "dist/requirements.txt", ROOT / "requirements.lock")
+    )
+    assert installed == {f"proconsul=={OLD}", *listed}
+    assert listed < locked
+    assert not [pin for pin in listed if re.match("pytest|ruff|mkdocs|setuptools|envoy", pin)]
+
+
+def test_data_survives_an_upgrade_a_removal_and_a_purge(tmp_path: Path, packages: Path) -> None:
+    with some_machines(tmp_path, [1]) as [machine]:
+        install([machine], packages)
+        assert machine.types(STATES) == "inactive inactive"
+        setup = "proconsul setup -node s1 -role server,gateway"
+        machine.types(setup, SLOW_S)
+        machine.types("export CONSUL_HTTP_TOKEN_FILE=/etc/proconsul/tokens/management")
+        machine.types("proconsul kv put kept yes")
+        assert not machine.types("find /etc/systemd -type f -name 'proconsul*'"), "hides the units"
+        assert not machine.types("dpkg --verify proconsul")
+        s3 = "import botocore.session as s; s.Session().create_client('s3', 'us-east-1')"
+        machine.types(f'AWS_EC2_METADATA_DISABLED=true /usr/lib/proconsul/bin/python -c "{s3}"')
+        _check_the_name_consul(machine)
+
+        envoy = machine.types(ENVOY_PID)
+        machine.types(STEPS["upgrade"], SLOW_S)
+        until_seen(machine, "consul members -detailed", f"proconsul={NEW}")
+        until_seen(machine, "consul kv get kept", "^yes$")
+        assert machine.types(ENVOY_PID) == envoy
+
+        machine.types(STEPS["remove"], SLOW_S)
+        assert machine.types(STATES) == "inactive inactive"
+        contents = machine.types(CONTENTS)
+        assert "kept /var/lib/proconsul" in machine.types("dpkg --purge proconsul")
+        assert not machine.types("find /usr /etc/systemd/system/*.wants -name '*consul*'")
+        machine.types(STEPS["install"] + STEPS["envoy"], SLOW_S)
+        assert machine.types(CONTENTS) == contents
+        assert "Kept the files" in machine.types(setup, SLOW_S)
+        assert machine.types("proconsul kv get kept") == "yes"
+
+
+def _check_the_name_consul(machine: Machine) -> None:
+    for path in ("/usr/bin/consul", "/usr/local/bin/consul"):
+        refusal, _ = machine.tries(f"echo real > {path}; {STEPS['consul']}")
+        assert f"{path} is another program" in refusal
+        assert machine.types(f"cat {path} && rm {path}") == "real"
+    machine.types(STEPS["consul"])
+    keys = r". /usr/share/bash-completion/completions/consul\nconsul kv g\t-deta\tkept\nexit\n"
+    assert "ModifyIndex" in machine.types(f"printf '{keys}' | script -qc bash /dev/null")
