@@ -121,7 +121,8 @@ def server_config(config: AgentConfig, replication_token: Callable[[], str]) -> 
         wan=wan_settings(config),
         rpc_bind=addresses.rpc_bind,
         rpc_advertise=addresses.rpc_advertise,
-        data_dir=data_dir(config),
+        # As in Consul, -dev keeps Raft in memory even with a data directory, which containers always have.
+        data_dir=None if config.dev_mode else data_dir(config),
         tls=tls_config(config),
         raft=RaftConfig(
             heartbeat_timeout_s=raft.heartbeat_timeout_s,

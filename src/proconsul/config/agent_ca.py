@@ -39,8 +39,8 @@ def check(config: model.AgentConfig, merged: Merged, refuse: Callable[..., None]
     if not config.agent_ca.enabled:
         return
     refuse(
-        not config.data_dir, "agent_ca.enabled",
-        "agent_ca.enabled keeps the certificate in the data directory", "Set data_dir",
+        not config.data_dir or config.dev_mode, "agent_ca.enabled",
+        "agent_ca.enabled keeps the certificate in the data directory", "Set data_dir, and omit -dev",
     )  # fmt: skip
     refuse(
         not TTL_S_MIN <= config.agent_ca.cert_ttl_s <= TTL_S_MAX, "agent_ca.cert_ttl",
