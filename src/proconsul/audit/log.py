@@ -14,6 +14,7 @@ import uuid
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any
 
 from msgspec import Struct
@@ -163,12 +164,12 @@ class AuditLog:
             "id": str(uuid.uuid4()),
             "version": "1",
             "type": kind,
-            "timestamp": format_time(began_ns),
+            "timestamp": _timestamp(began_ns),
             "agent": self._agent,
             **fields,
             "stage": "OperationComplete",
         }
-        now = format_time(time.time_ns())
+        now = _timestamp(time.time_ns())
         return (
             _encode({"created_at": now, "event_type": "audit", "payload": payload}).encode() + b"\n"
         )
@@ -205,11 +206,22 @@ class AuditLog:
             log.info("the audit log is written again: path=%s lost=%d", path, sink.lost)
 
 
+def _timestamp(unix_ns: int) -> str:
+    """Returns RFC 3339 with all nine decimal places, so that timestamps can be sorted as strings."""
+    seconds, ns = divmod(unix_ns, 10**9)
+    return f"{_whole_second(seconds)}.{ns:09d}Z"
+
+
+@lru_cache(1024)
+def _whole_second(seconds: int) -> str:
+    return format_time(seconds * 10**9).removesuffix("Z")
+
+
 def _auth(token: ACLToken | None, redact: Callable[[str], str]) -> dict[str, str]:
     if token is None:
         return {"accessor_id": "unknown"}
     auth = {"accessor_id": token.accessor_id or "legacy", "description": redact(token.description)}
     with suppress(ProconsulError):
         if (created_ns := decode_time(bytes_of(token.raw_create_time))) > 0:
-            auth["create_time"] = format_time(created_ns)
+            auth["create_time"] = _timestamp(created_ns)
     return auth

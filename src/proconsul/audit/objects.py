@@ -8,6 +8,7 @@ accessors are taken only from responses and from the state.
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from proconsul.domain import agent_ca, catalog, connect, invitations, operator, txn
@@ -132,16 +133,21 @@ _STRING_RESPONSES: dict[Method, str] = {
 def listed_fields(message: object, default: str = "") -> dict[str, Any]:
     """Returns the fields of `FIELDS` that are set. Their values may be structs, or lists of them."""
     fields: dict[str, Any] = {}
-    for entry in FIELDS.get(type(message), default).split():
-        label, _, path = entry.rpartition("=")
+    for label, names in _parse(FIELDS.get(type(message), default)):
         value = message
-        for name in path.removeprefix("*").split("."):
+        for name in names:
             value = getattr(value, name, None)
-        if path.startswith("*"):
+        if label == "*":
             fields |= listed_fields(value)
         elif value:
-            fields[label or name] = value
+            fields[label] = value
     return fields
+
+
+@cache
+def _parse(entries: str) -> list[tuple[str, list[str]]]:
+    parts = (entry.replace("*", "*=").rpartition("=") for entry in entries.split())
+    return [(label or path.rpartition(".")[2], path.split(".")) for label, _, path in parts]
 
 
 def of_request(method: Method, request: Any) -> dict[str, Any]:

@@ -42,6 +42,8 @@ class Redactor:
         return {name: self.redact(item) for name, item in fields.items() if item}
 
     def _string(self, whole: str) -> str:
+        if len(whole) < SECRET_CHARS_MIN and whole.isascii() and "=" not in whole:
+            return whole
         text = whole.replace(self._secret, HIDDEN) if self._secret else whole
         is_cut = len(text) > CHARS_MAX + _UUID_CHARS
         text = text[: CHARS_MAX + _UUID_CHARS]

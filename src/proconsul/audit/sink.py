@@ -97,6 +97,7 @@ class FileSink:
     def _run(self) -> None:
         while True:
             is_closing, self._busy_since = self._closing.is_set(), time.monotonic()
+            due = self.written + len(self._lines)
             try:
                 self._write_batch()
                 self._error = None
@@ -110,7 +111,7 @@ class FileSink:
                 return
             if self._error:
                 self._closing.wait(RETRY_S)
-            elif not self._lines:
+            elif self.written >= due:
                 self._closing.wait(BATCH_S)
                 with self._changed:
                     timeout_s = None if self._sync_at is None else SYNC_S
@@ -120,7 +121,9 @@ class FileSink:
         file = self._file
         if not file.is_open():
             with suppress(FileExistsError):
-                os.makedirs(Path(self.settings.path).parent, 0o750)
+                os.makedirs(directory := Path(self.settings.path).parent)
+                readers = self.settings.mode & 0o044
+                directory.chmod(0o700 | readers | readers >> 2)
             file.open()
         if self._lines:
             # The agent's own log may share a pipe, and only short writes to it are atomic.

@@ -42,6 +42,7 @@ def test_files_rotate_by_size_and_have_the_mode_despite_the_umask(tmp_path: Path
     with make(tmp_path / "new/audit.json", size=1000, files=15) as sink:
         sink.open()
         write(sink, LINES)
+    assert (tmp_path / "new").stat().st_mode & 0o777 == 0o755
     files = sorted((tmp_path / "new").iterdir())
     assert b"".join(map(Path.read_bytes, files)) == b"".join(LINES[-160:])
     assert {(file.stat().st_size, file.stat().st_mode & 0o777) for file in files} == {(1000, 0o666)}
