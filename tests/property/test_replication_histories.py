@@ -284,6 +284,7 @@ def seeds() -> Iterator[int]:
         yield from (*range(30), 2581214309, 3423703966)  # The last ones have found faults.
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(SECONDS + 240)
 def test_a_secondary_converges_and_never_loses_a_row_that_the_primary_kept(
     caplog: pytest.LogCaptureFixture,

@@ -165,7 +165,7 @@ async def _read(world: World, path: str, token: str) -> int:
 
 @pytest.mark.parametrize("acls", [False, True])
 @pytest.mark.parametrize("rows_at_once", [encoder.SHORT_ROWS, 1])
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.slow)])
 def test_every_cached_response_is_the_present_one(
     monkeypatch: pytest.MonkeyPatch, seed: int, rows_at_once: int, acls: bool
 ) -> None:

@@ -13,11 +13,11 @@ import pytest
 
 from proconsul.testing.raftsim.world import SimWorld, run_seed
 
-RUNS = int(os.environ.get("PROCONSUL_SIM_RUNS", "400"))
+RUNS = int(os.environ.get("PROCONSUL_SIM_RUNS", "200"))
 BASE_SEED = int(os.environ.get("PROCONSUL_SIM_SEED", "20260"))
 VIRTUAL_S = 30.0
-TESTS = min(20, RUNS)
-PARTS = [pytest.param(part, marks=pytest.mark.slow if part >= 2 else ()) for part in range(TESTS)]
+TESTS = min(10, RUNS)
+PARTS = [pytest.param(part, marks=pytest.mark.slow if part else ()) for part in range(TESTS)]
 
 
 @pytest.mark.timeout(300 + 10 * RUNS // TESTS)

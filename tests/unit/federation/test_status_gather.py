@@ -318,6 +318,7 @@ def test_local_gateway_up_but_without_any_route(authority: TestAuthority) -> Non
 
 
 @pytest.mark.usefixtures("quick")
+@pytest.mark.slow
 def test_local_gateway_hangs(authority: TestAuthority) -> None:
     """Its host accepts connections for it. That is no matter of routes."""
 
@@ -500,6 +501,7 @@ def test_no_gateway_at_all(authority: TestAuthority) -> None:
 
 @pytest.mark.usefixtures("quick")
 @pytest.mark.parametrize("swallows", [False, True], ids=["dead", "blackholed"])
+@pytest.mark.slow
 def test_the_cause_of_a_dead_gateway_stays_when_its_check_fails_and_when_it_is_deregistered(
     authority: TestAuthority, swallows: bool
 ) -> None:

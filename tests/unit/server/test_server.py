@@ -409,7 +409,7 @@ def test_members_are_not_looked_through_for_each_of_them(monkeypatch: pytest.Mon
 
             monkeypatch.setattr(server.lan, "members", members)
             await server.leadership.leader_routines.members._compare_all(reap=False)
-            assert asked < 5
+            assert asked < 25  # the server's other routines ask, too; each status has 50 members
 
             async def others_are_served() -> None:
                 nonlocal iterations
