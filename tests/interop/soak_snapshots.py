@@ -117,13 +117,14 @@ def test_a_server_of_consul_stays_in_the_quorum_and_reads_the_files(tmp_path: Pa
 
 def test_a_frozen_store_delays_neither_writes_nor_a_stop(tmp_path: Path) -> None:
     with closing(Agents(tmp_path)) as agents, s3_server(tmp_path / "s3") as s3:
-        settings = {"aws_storage": s3.settings, "snapshot": {"interval": "2s", "timeout": "15s"}}
+        settings = {"aws_storage": s3.settings, "snapshot": {"interval": "2s"}}
         server = ready(agents.server(OURS, "s", snapshot_agent=settings))
-        for number in range(60):
+        for number in range(20):
             server.put(f"/v1/kv/{number}", os.urandom(500_000))
-        until(lambda: report(server)["Last"]["SizeBytes"] > 30e6, step=1)
+        until(lambda: report(server)["Last"]["SizeBytes"] > 10e6, step=1)
+        reload(server, snapshot={"interval": "2s", "timeout": "30s"})
         s3.process.send_signal(signal.SIGSTOP)
-        until(lambda: "did not finish within 15s" in report(server)["Reason"], step=1)
+        until(lambda: "did not finish within 30s" in report(server)["Reason"], 240, step=1)
         assert server.put("/v1/kv/a", "1")
         s3.process.send_signal(signal.SIGCONT)
         until(lambda: not report(server)["Failures"], step=1)

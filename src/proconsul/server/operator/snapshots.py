@@ -146,7 +146,7 @@ class Snapshots:
         """Yields the index of a consistent snapshot, and the descriptor of a file with its archive.
 
         It is for the leader's own use, and checks no token. "" is the system's temporary directory.
-        Raises `ProconsulError` and `OSError`, which includes the timeout.
+        Raises `ProconsulError`, `TimeoutError` and `OSError`.
         """
         with ExitStack() as stack:
             async with asyncio.timeout(timeout_s):

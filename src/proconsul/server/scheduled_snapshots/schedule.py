@@ -198,9 +198,12 @@ class ScheduledSnapshots:
             async with saving as (index, fd):
                 job = SnapshotJob(schedule, context.datacenter, series, taken_s, fd, data_dir)
                 return index, await run_job(job)
+        except TimeoutError:
+            remedy = "Check the server's load and disk, or raise `snapshot_agent.snapshot.timeout`"
+            return 0, JobResult(reason="creating the archive took too long", remedy=remedy)
         except (ProconsulError, OSError) as error:
             remedy = (
                 "Check the quorum, and that `data_dir` and `snapshot_agent.snapshot.local_scratch_path` "
                 "(by default /tmp) are writable and have free space"
             )
-            return 0, JobResult(reason=str(error) or "timed out", remedy=remedy)
+            return 0, JobResult(reason=str(error), remedy=remedy)
