@@ -50,7 +50,8 @@ def _status(parsed: Parsed) -> int:
 
 
 def _list(parsed: Parsed) -> int:
-    from proconsul.server.scheduled_snapshots.stores import StoreError, open_store
+    from proconsul.server.scheduled_snapshots.stores import StoreError
+    from proconsul.server.scheduled_snapshots.worker import open_store
 
     as_json = wants_json(parsed)
     if len(parsed.args) > 1:

@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, Protocol
 
-from proconsul.domain.scheduled_snapshots import SnapshotName, SnapshotSchedule, parse_name
+from proconsul.domain.scheduled_snapshots import SnapshotName, parse_name
 from proconsul.raft.snapshots import make_directory, sync_directory
 from proconsul.runtime.disk_space import RESERVE_BYTES, usable_bytes
 from proconsul.util.errors import ProconsulError
@@ -42,15 +42,6 @@ class SnapshotStore(Protocol):
 
     def delete(self, name: SnapshotName) -> None:
         """Deletes a snapshot, if it still exists."""
-
-
-def open_store(schedule: SnapshotSchedule, data_dir: str = "") -> SnapshotStore:
-    """Returns the configured store. Raises `StoreError`."""
-    if schedule.s3 is None:
-        return DirectoryStore(Path(schedule.path), data_dir)
-    from proconsul.server.scheduled_snapshots.s3 import S3Store
-
-    return S3Store(schedule.s3)
 
 
 def sha256_of(source: IO[bytes]) -> str:

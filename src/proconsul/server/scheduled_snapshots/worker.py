@@ -7,23 +7,33 @@ import signal
 import sys
 from collections.abc import Iterator
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import BinaryIO
 
 import msgspec
 from msgspec.structs import replace
 
-from proconsul.domain.scheduled_snapshots import DIGEST_CHARS, SnapshotName
+from proconsul.domain.scheduled_snapshots import DIGEST_CHARS, SnapshotName, SnapshotSchedule
 from proconsul.raft.snapshot_archive import ArchiveError, read_archive
 from proconsul.server.scheduled_snapshots.job import JobResult, SnapshotJob
 from proconsul.server.scheduled_snapshots.stores import (
+    DirectoryStore,
     SnapshotStore,
     StoreError,
-    open_store,
     sha256_of,
 )
 
 _DAMAGED_MAX = 10
 _ORPHAN_GRACE_S = 5
+
+
+def open_store(schedule: SnapshotSchedule, data_dir: str = "") -> SnapshotStore:
+    """Returns the configured store. Raises `StoreError`."""
+    if schedule.s3 is None:
+        return DirectoryStore(Path(schedule.path), data_dir)
+    from proconsul.server.scheduled_snapshots.s3 import S3Store
+
+    return S3Store(schedule.s3)
 
 
 def work(job: SnapshotJob, archive: BinaryIO) -> Iterator[JobResult]:
