@@ -176,7 +176,8 @@ After=network-online.target
 Type=notify
 TimeoutStartSec=infinity
 ExecStart={shlex.quote(program)} agent -config-dir {CONFIG_DIRECTORY}
-ExecReload=/bin/kill -HUP $MAINPID
+# A minimal system has no /bin/kill
+ExecReload=/bin/sh -c 'kill -HUP $$MAINPID'
 Restart=on-failure
 RestartSec=2
 # Leaving the cluster takes 30 s at most
