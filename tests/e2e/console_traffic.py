@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import re
 from pathlib import Path
@@ -92,13 +93,14 @@ def shows_call(
     console: Console, source: str, target: str, **cells: str | tuple[float, float]
 ) -> None:
     """Waits for a row of the table. A cell has this text, or begins with a number in this range."""
+    pauses_ms = itertools.count(500, 500)  # a refresh cancels the reads of a slow machine
 
     def attempt() -> None:
         head, *rows = console.page.evaluate(_ROWS) or [[]]
         found = [dict(zip(head, row, strict=True)) for row in rows if row[:2] == [source, target]]
         if not (found and all(_fits(found[0].get(name, ""), cells[name]) for name in cells)):
             console.page.evaluate("import('./lib/live.js').then((live) => live.refresh())")
-            console.page.wait_for_timeout(1000)
+            console.page.wait_for_timeout(next(pauses_ms))
             raise Missing(str(found or rows))
 
     until(attempt, f"{source} calls {target} with {cells}", WAIT_TIMEOUT_S, 0.5)

@@ -105,8 +105,8 @@ def test_the_graph_follows_a_failover_and_an_outage() -> None:
         shop = start_shop(mesh)
         mesh.service(there, "prometheus", Port=PORT)
         central = scraped_service(mesh, here, "prometheus", upstream("prometheus", "virginia"))
-        start_prometheus(mesh, there, every="5s")
-        prometheus = start_prometheus(mesh, here, central.upstream_ports["prometheus"], "5s")
+        start_prometheus(mesh, there, every="15s")
+        prometheus = start_prometheus(mesh, here, central.upstream_ports["prometheus"], "15s")
         token = token_with(mesh.primary, "viewer", VIEWER)
         with steady_traffic(shop), tab(browser, world.url(here), token) as console:
             console.visit("traffic")
@@ -135,6 +135,7 @@ def test_the_graph_follows_a_failover_and_an_outage() -> None:
                 console.page.get_by_label("ledger in virginia: Unknown", exact=True)
             ).to_be_visible()
             console.shows("Test the path to virginia")
+            shows_call(console, "storefront virginia", "checkout virginia", State="Unknown")
             photograph(console, "broken-traffic-datacenter")
             prometheus.kill()
             console.shows("Prometheus cannot be queried")

@@ -114,6 +114,9 @@ def test_a_path_and_a_loss_are_chosen_on_their_screens(console: Console) -> None
     console.visit("what-if")
     console.press("server virginia-s1")
     console.shows("Quorum lost")
+    console.visit("what-if?datacenter=frankfurt")
+    console.shows("If the primary is lost for good")
+    expect(console.page.get_by_role("main")).not_to_contain_text("enable_token_replication")
 
 
 def test_a_key_is_created_edited_and_deleted(console: Console, api: Api) -> None:

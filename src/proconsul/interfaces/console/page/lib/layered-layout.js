@@ -3,7 +3,7 @@
  *
  * It follows Sugiyama, Tagawa and Toda (1981): ranks by the longest path, a dummy node wherever an edge crosses a
  * column, and ordering by barycenters. As in Graphviz's dot, labels are dummy nodes in columns of their own, so they
- * never overlap. A service has the same column in all lanes.
+ * never overlap. A service has the same column in all lanes, unless it calls itself in another one.
  */
 
 /** @import {Edge, Vertex} from "../../types/traffic.js" */
@@ -23,9 +23,11 @@ const SWEEPS = 7;
  * @param {number} widthMin
  */
 export function layOut(vertices, edges, laneNames, widthMin) {
-  const ranks = rank(edges);
-  const columnOf = (/** @type {Vertex} */ { service }) => 2 * (ranks.get(service) ?? 0);
-  const loops = edges.filter(({ from, to }) => from.service === to.service);
+  const replicas = edges.filter(({ from, to }) => from !== to && from.service === to.service).map(({ to }) => to);
+  const nameOf = (/** @type {Vertex} */ vertex) => (replicas.includes(vertex) ? vertex.id : vertex.service);
+  const ranks = rank(edges.map(({ from, to }) => ({ from: nameOf(from), to: nameOf(to) })));
+  const columnOf = (/** @type {Vertex} */ vertex) => 2 * (ranks.get(nameOf(vertex)) ?? 0);
+  const loops = edges.filter(({ from, to }) => from === to);
   const steps = Math.max(...vertices.map(columnOf), ...loops.map(({ from }) => columnOf(from) + 1));
   const margin = 2 * PADDING.x + NODE.width;
   const stepMin = (NODE.width + LABEL.width) / 2 + GAP.x;
@@ -59,11 +61,11 @@ export function layOut(vertices, edges, laneNames, widthMin) {
 
 /**
  * Returns the length of the longest chain of callers of each service. An edge that closes a cycle does not count.
- * @param {Edge[]} edges
+ * @param {{from: string, to: string}[]} edges
  */
 function rank(edges) {
-  const outgoing = Map.groupBy(edges, ({ from }) => from.service);
-  const called = new Set(edges.map(({ to }) => to.service));
+  const outgoing = Map.groupBy(edges, ({ from }) => from);
+  const called = new Set(edges.map(({ to }) => to));
   const seen = new Set();
   /** @type {string[]} */
   const order = [];
@@ -71,15 +73,15 @@ function rank(edges) {
   function visit(service) {
     if (seen.has(service)) return;
     seen.add(service);
-    for (const { to } of outgoing.get(service) ?? []) visit(to.service);
+    for (const { to } of outgoing.get(service) ?? []) visit(to);
     order.unshift(service);
   }
   [...outgoing.keys()].sort((a, b) => Number(called.has(a)) - Number(called.has(b))).forEach(visit);
   /** @type {Map<string, number>} */
   const ranks = new Map();
   for (const service of order) {
-    const callers = edges.filter(({ to }) => to.service === service);
-    ranks.set(service, Math.max(-1, ...callers.map(({ from }) => ranks.get(from.service) ?? -1)) + 1);
+    const callers = edges.filter(({ to }) => to === service);
+    ranks.set(service, Math.max(-1, ...callers.map(({ from }) => ranks.get(from) ?? -1)) + 1);
   }
   return ranks;
 }

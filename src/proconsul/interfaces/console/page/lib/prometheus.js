@@ -37,7 +37,8 @@ function query(period) {
     p95: `histogram_quantile(0.95,${buckets})>=0`,
     rate: sum(`${rate("upstream_cx_total")}+${unserved}`),
     errors: `${sum(`${rate("upstream_cx_connect_fail")}+${unserved}`)}>0`,
-    open: `${sum(series("upstream_cx_active"))}>0`,
+    // A single scrape has gauges but no rates, and HTTP would pass for TCP.
+    open: `${sum(`${series("upstream_cx_active")} and ${unserved}`)}>0`,
     bytes: `${sum(`${rate("upstream_cx_rx_bytes_total")}+${rate("upstream_cx_tx_bytes_total")}`)}>0`,
   })
     .map(([figure, expression]) => `label_replace(${expression},"figure","${figure}","","")`)

@@ -37,6 +37,7 @@ export function errorTone(errors, rate) {
  */
 export function stateOf(edge) {
   const { measures, from, to, role } = edge;
+  if (from.health === "unknown") return ["unknown", "Unknown"];
   if (edge.isDenied) return ["bad", "Denied"];
   if (measures && isActive(edge)) {
     const { errors, rejected, rate } = measures;
@@ -45,7 +46,7 @@ export function stateOf(edge) {
     if (rejected / rate >= SHARES.rejected) return ["warn", `${percent(rejected, rate)} 4xx`];
     return edge.isFailover ? ["warn", "Failover"] : ["good", "Healthy"];
   }
-  if (from.health === "unknown" || to.health === "unknown") return ["unknown", "Unknown"];
+  if (to.health === "unknown") return ["unknown", "Unknown"];
   if (role === "stranded") return ["bad", "Nowhere to go"];
   if (role !== "used") return ["unknown", role === "standby" ? "Standby" : "Skipped"];
   if (edge.isFailover) return ["warn", "Failover"];
@@ -108,7 +109,8 @@ function labelOf(edge) {
   if (!edge.measures || !isActive(edge)) return [state];
   const { isHttp, rate, p95 } = edge.measures;
   const amount = rate > 0 && rate < 0.01 ? "<0.01" : COMPACT.format(rate);
-  if (!isHttp) return [`${amount} conn/s`, tone === "good" ? `${bytes(edge.measures.bytes)}/s` : state];
+  const connections = rate ? `${amount} conn/s` : `${edge.measures.open} open`;
+  if (!isHttp) return [connections, tone === "good" ? `${bytes(edge.measures.bytes)}/s` : state];
   const figures = p95 === undefined ? `${amount}/s` : `${amount}/s · ${milliseconds(p95)}`;
   return tone === "good" ? [figures] : [figures, state];
 }
@@ -127,7 +129,7 @@ function arrow(edge, route, rateMax) {
       <path class="line" d=${line} stroke-width=${1.25 + 2.5 * Math.sqrt((measures?.rate ?? 0) / rateMax)} />
       <path class="tip" d=${tip} />
       ${
-        lines[0] !== "Configured" &&
+        (lines[0] !== "Configured" || from === to) &&
         html`
         <g transform="translate(${label.x} ${label.y - height / 2})">
           <rect x=${-LABEL.width / 2} width=${LABEL.width} height=${height} rx="11" />

@@ -199,7 +199,7 @@ function picture(graph, edges, { Datacenters }) {
   names.sort((a, b) => Number(b === here) - Number(a === here) || a.localeCompare(b));
   const lanes = new Map(names.map((name) => [name, ""]));
   for (const { Name, Status } of Datacenters) {
-    if (Status !== "ok" && (isShown(Name) || lanes.has(Name))) lanes.set(Name, `${Status}: its services are unknown`);
+    if (Status !== "ok" && (isShown(Name) || lanes.has(Name))) lanes.set(Name, Status);
   }
   return drawing(vertices, edges, lanes);
 }
@@ -216,7 +216,7 @@ function totals(edges) {
   return figures([
     ["Requests", html`${rounded(rate)}<small>per second</small>`],
     ["Failed requests", percent(errors, rate), rate > 0 && errorTone(errors, rate)],
-    ["Slowest call", slowest ? html`${milliseconds(slowest)}<small>p95</small>` : "–"],
+    ["Highest latency", slowest ? html`${milliseconds(slowest)}<small>p95</small>` : "–"],
     ["Between datacenters", html`${percent(sum(remote, "rate"), rate)}<small>of requests</small>`],
     ["TCP connections", html`${rounded(sum(tcp, "rate"))}<small>per second</small>`],
   ]);
@@ -243,7 +243,7 @@ function callTable(edges, hasMetrics) {
     column("TCP", "13%", (tcp) => !tcp.isHttp && `${number(tcp.open)} open, ${bytes(tcp.bytes)}/s`),
   ];
   const state = (/** @type {Edge} */ edge) =>
-    html`<a class="entry" href=${testLink(edge)} title="Test this path">${status(...stateOf(edge))}</a>`;
+    html`<a class="verdict" href=${testLink(edge)} title="Test this path">${status(...stateOf(edge))}</a>`;
   return table("Calls", edges, [
     { name: "From", cell: ({ from }) => end(from) },
     { name: "To", cell: ({ to }) => end(to) },
