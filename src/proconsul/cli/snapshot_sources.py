@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from proconsul.cli.errors import CommandError, error_prefix, file_errors
 from proconsul.config.goflags import Parsed, string_flag, strings_flag
+from proconsul.util.defaults import CONFIG_DIRECTORY
 from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
@@ -93,14 +94,13 @@ def _bucket(parsed: Parsed, url: str) -> S3Settings:
 
 
 def _configured(parsed: Parsed) -> SnapshotSchedule | None:
-    from proconsul.cli.setup.texts import CONFIG_DIRECTORY
     from proconsul.config import snapshot_agent
     from proconsul.config.merge import merge
     from proconsul.config.sources import read_paths
 
     paths = [*parsed.given.get("config-dir", ()), *parsed.given.get("config-file", ())]
     if not paths and os.access(CONFIG_DIRECTORY, os.R_OK):
-        paths = [str(CONFIG_DIRECTORY)]
+        paths = [CONFIG_DIRECTORY]
     with error_prefix("Error reading the configuration", ProconsulError):
         merged = merge(read_paths(paths, "", []))
         return None if merged.get("snapshot_agent") is None else snapshot_agent.read(merged)

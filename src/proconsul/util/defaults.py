@@ -32,6 +32,7 @@ KV_VALUE_BYTES_MAX = 512 * 1024
 GRPC_KEEPALIVE_INTERVAL_S = 30.0
 GRPC_KEEPALIVE_TIMEOUT_S = 20.0
 
+CONFIG_DIRECTORY = "/etc/proconsul"
 BOOTSTRAP_ONCE_FILE = "bootstrap-once"
 """A server that finds this file in its data directory starts a cluster unless it has one, and deletes it."""
 LEAVE_DRAIN_S = 5.0

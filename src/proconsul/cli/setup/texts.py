@@ -10,7 +10,7 @@ from pathlib import Path
 
 from proconsul.util import defaults
 
-CONFIG_DIRECTORY = Path("/etc/proconsul")
+CONFIG_DIRECTORY = Path(defaults.CONFIG_DIRECTORY)
 DATA_DIRECTORY = Path("/var/lib/proconsul")
 USER, GATEWAY_USER = "proconsul", "proconsul-gateway"
 AGENT_FILE, SECRETS_FILE, FIRST_START_FILE = "agent.hcl", "secrets.hcl", "first-start.hcl"
