@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from console_browser import DESKTOP, chromium
+from console_browser import DESKTOP, WAIT_TIMEOUT_MS, chromium
 from playwright.sync_api import expect
 
 ROOT = Path(__file__).parents[2]
@@ -36,6 +36,7 @@ def test_a_code_block_does_not_restart_a_numbered_list(site: Path) -> None:
 def test_the_search_finds_a_runbook_without_a_network(site: Path) -> None:
     with chromium() as browser:
         page, requested = browser.new_page(viewport=DESKTOP), []
+        page.set_default_timeout(WAIT_TIMEOUT_MS)
         page.on("request", lambda request: requested.append(request.url))
         page.goto((site / "index.html").as_uri())
         page.get_by_role("textbox", name="Search").click()
