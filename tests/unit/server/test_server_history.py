@@ -111,18 +111,30 @@ async def test_an_outage_and_a_promotion_survive_a_restart_and_idle_servers_writ
 
 
 @on_a_loop
+async def test_a_gateway_whose_id_is_not_utf8_does_not_stop_the_history(tmp_path: Path) -> None:
+    gateway = NodeService(kind="mesh-gateway", id="odd\udcff", service="web", port=1)
+    async with federation(tmp_path, 1) as running:
+        await running.rpc(
+            "dc1", methods.CATALOG_REGISTER, node="n", address="10.0.0.1", service=gateway
+        )
+        await is_saved(tmp_path / "dc1/history/events.json", "n/odd")
+        assert "n/odd\ufffd" in {event.subject for event in (await timeline(running)).events}
+
+
+@on_a_loop
 async def test_a_damaged_file_and_a_failed_write_are_only_logged(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     (tmp_path / "history/directory").mkdir(parents=True)
-    (tmp_path / "history/damaged").write_bytes(b'{"Changes": [\xff')
-    assert await HistoryFile(tmp_path, "damaged", recorder.Saved).load() is None
+    for content in (b'{"Changes": [\xff', b'{"Other":' + b"[" * 100_000):
+        (tmp_path / "history/damaged").write_bytes(content)
+        assert await HistoryFile(tmp_path, "damaged", recorder.Saved).load() is None
     unwritable = HistoryFile(tmp_path, "directory", recorder.Saved)
     unwritable.is_outdated = True
     for _ in range(3):
         await unwritable.save(recorder.Saved())
     assert unwritable.is_outdated
-    assert [record.levelname for record in caplog.records] == ["WARNING"] * 2
+    assert [record.levelname for record in caplog.records] == ["WARNING"] * 3
 
 
 def test_a_long_list_is_cut_off_between_two_names() -> None:

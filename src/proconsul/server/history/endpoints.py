@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from functools import partial
 
-import msgspec
-
 from proconsul.acl.resolver import TokenResolver
 from proconsul.domain import history as h
 from proconsul.domain.federation import ServerReport
+from proconsul.domain.golang.json import to_json
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
@@ -31,7 +30,7 @@ def history(
     """Returns the endpoints, and the loops that every server runs."""
 
     async def make_report() -> ServerReport:  # noqa: ASYNC124 - it runs as a task
-        return ServerReport(msgspec.json.encode(recorder.report()).decode())
+        return ServerReport(to_json(recorder.report()).decode())
 
     async def last_known(request: h.LastKnownRequest, _call: Call) -> h.LastKnown:
         """Filters the names as their own datacenter would. The list of datacenters needs no permission."""

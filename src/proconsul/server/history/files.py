@@ -12,6 +12,7 @@ import msgspec
 
 from proconsul.cluster import tls_files
 from proconsul.domain.base import prepared
+from proconsul.domain.golang.json import to_json
 
 log = logging.getLogger("proconsul.federation")
 
@@ -38,7 +39,7 @@ class HistoryFile(Generic[T]):
             return msgspec.json.decode(data, type=prepared(self._type))
         except FileNotFoundError:
             return None
-        except (OSError, ValueError, msgspec.DecodeError) as error:
+        except (OSError, ValueError, RecursionError, msgspec.DecodeError) as error:
             log.warning("ignoring an unreadable history: file=%s error=%s", self._path, error)
             return None
 
@@ -47,7 +48,7 @@ class HistoryFile(Generic[T]):
         now = asyncio.get_running_loop().time()
         if self._path is None or not self.is_outdated or now - self._failed_at < RETRY_S:
             return
-        self.is_outdated, content = False, msgspec.json.encode(value).decode()
+        self.is_outdated, content = False, to_json(value).decode()
         try:
             await asyncio.to_thread(tls_files.write, self._path, content)
         except OSError as error:
