@@ -30,6 +30,7 @@ from proconsul.domain.base import bytes_of
 from proconsul.runtime.scope import TaskScope
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.errors import ProconsulError
+from proconsul.util.throttle import TokenBucket
 from proconsul.wire.gotime import decode_time, format_time
 
 log = logging.getLogger("proconsul.audit")
@@ -37,7 +38,12 @@ log = logging.getLogger("proconsul.audit")
 LOOKUPS_MAX, LOOKUP_S = 1024, 10.0
 """Limits for asking other servers whose token it is. Beyond them, the accessor is `unknown`."""
 SECRET_CHARS_MAX = 1024
+TOKENLESS_BYTES_PER_S, TOKENLESS_BURST_BYTES = 4096, 64 << 20
+"""The limit for the lines of unsuccessful requests without a valid token. Any host that reaches a gateway
+can send those, and could otherwise fill the disk or rotate all other events away."""
 REPORT_S = 1.0
+_ORIGIN = ("remote_addr", "certificate")
+"""These are never redacted, or a sender could hide them by using them as its token."""
 RECOVERY = ACLToken(accessor_id="agent-recovery")
 _ANONYMOUS = ACLToken(accessor_id=TOKEN_ANONYMOUS_ID, description="Anonymous Token")
 _encode = json.JSONEncoder(separators=(",", ":")).encode
@@ -50,6 +56,10 @@ class Principal(Struct):
     token: ACLToken | None = None
     lookup: asyncio.Task[None] | None = None
     """Sets `token` if another server knows it."""
+
+    @property
+    def is_authenticated(self) -> bool:
+        return self.token is not None and self.token.accessor_id != TOKEN_ANONYMOUS_ID
 
 
 class AuditEvent(Struct):
@@ -85,6 +95,9 @@ class AuditLog:
         self._reported = Counter[tuple[str, FileSink]]()
         self._failing: set[FileSink] = set()
         self._is_started = False
+        self._tokenless = TokenBucket(TOKENLESS_BYTES_PER_S, TOKENLESS_BURST_BYTES)
+        self._throttled = 0
+        """Events beyond that limit that no line reports yet."""
 
     async def start(self) -> None:
         """Opens the sinks. Raises `ConfigError`."""
@@ -100,6 +113,7 @@ class AuditLog:
         """Writes the remaining events, and logs how many were lost."""
         await self._scope.aclose()
         if self._is_started:
+            self._report_throttled()
             self._put(self._notice("stop"), has_priority=True)
         for sink in self._sinks:
             await asyncio.to_thread(sink.close)
@@ -138,14 +152,18 @@ class AuditLog:
         redact = Redactor(secret, self._is_secret, items_max).redact
         response = {"status": event.status, "outcome": outcome.name, "error": outcome.error}
         fields = redact({"request": event.request, "object": event.object})
+        fields["request"] |= {name: value for name in _ORIGIN if (value := event.request.get(name))}
         fields["response"] = {name: value for name, value in response.items() if value}
         kind, began_ns = event.type, event.began_ns  # `write` must not keep a large request
 
         def write(_lookup: object = None) -> None:
             auth = {} if principal is None else {"auth": _auth(principal.token, redact)}
-            self._put(
-                self._line(kind, began_ns, auth | fields), has_priority=items_max == ITEMS_MAX
-            )
+            line = self._line(kind, began_ns, auth | fields)
+            is_exempt = is_success or principal is None or principal.is_authenticated
+            if is_exempt or self._tokenless.take(time.monotonic(), len(line)):
+                self._put(line, has_priority=items_max == ITEMS_MAX)
+            else:
+                self._throttled += 1
 
         if principal is not None and principal.lookup and not principal.lookup.done():
             principal.lookup.add_done_callback(write)
@@ -182,7 +200,18 @@ class AuditLog:
         while True:
             for sink in self._sinks:
                 self._report(sink)
+            self._report_throttled()
             await asyncio.sleep(REPORT_S)
+
+    def _report_throttled(self) -> None:
+        count, self._throttled = self._throttled, 0
+        self._metrics.incr("consul.audit.throttled", count)
+        if count:
+            self._put(self._notice("throttled", events=count), has_priority=True)
+            log.warning(
+                "too many requests without a valid token fail, so the audit log only counts some of "
+                "them: find their sender in its recent lines, and fix or block it"
+            )
 
     def _report(self, sink: FileSink) -> None:
         path, problem, labels = sink.settings.path, sink.problem(), (("sink", sink.settings.name),)

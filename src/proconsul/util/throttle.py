@@ -58,8 +58,8 @@ class TokenBucket:
         self.rate, self.burst = rate, burst
         self._left, self._at = float(burst), 0.0
 
-    def take(self, now: float) -> bool:
-        """Counts an event. Returns False if there are too many.
+    def take(self, now: float, count: int = 1) -> bool:
+        """Counts events, all or none. Returns False if there are too many.
 
         `now` is in seconds on the monotonic clock.
         """
@@ -67,7 +67,7 @@ class TokenBucket:
             return True
         filled = self._left + (now - self._at) * self.rate
         self._left, self._at = min(float(self.burst), filled), now
-        if self._left < 1:
+        if self._left < count:
             return False
-        self._left -= 1
+        self._left -= count
         return True

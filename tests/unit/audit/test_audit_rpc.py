@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, get_args, get_origin
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -17,6 +18,7 @@ from enrolment_support import GOSSIP_KEY, ROOT, Cluster, applicant, with_primary
 from grpc_support import StatusError, connected
 from msgspec.structs import replace
 
+from proconsul.audit import log as audit_log
 from proconsul.audit import objects
 from proconsul.audit.calls import RpcAudit, is_routine
 from proconsul.audit.log import AuditLog
@@ -27,6 +29,7 @@ from proconsul.domain import txn
 from proconsul.domain.base import encode, non_optional, raw_bytes
 from proconsul.domain.config_entries.entry import ConfigEntry
 from proconsul.domain.config_entries.kinds import ServiceIntentionsConfigEntry
+from proconsul.domain.invitations import RedeemRequest
 from proconsul.domain.kv import DirEntry, KVSRequest
 from proconsul.net.stream import PeerInfo
 from proconsul.rpc import methods
@@ -191,6 +194,40 @@ async def test_a_sender_cannot_hide_a_write(cluster: Cluster) -> None:
     assert find_events(path, "denied", request={"endpoint": "KVS.Apply"})
     (padded,) = find_events(path, "unknown", object={"rpc": "Txn.Apply"})
     assert padded["object"]["ops"][-1] == {"kv": {"op": "set", "key": "last"}}
+
+
+@with_primary
+async def test_a_sender_cannot_hide_its_origin_by_using_it_as_the_token(cluster: Cluster) -> None:
+    address, name = "192.168.100.200:1", "client.dc1.consul"
+    peer = PeerInfo(("192.168.100.200", 1), dns_names=(name,))
+    async with audited(cluster.first) as path:
+        for token in (address, name):
+            body = encode(KVSRequest(token=token, op="set", dir_ent=DirEntry(key="a")))
+            with pytest.raises(ProconsulError):
+                await cluster.first.conditional_reads.dispatch("KVS.Apply", body, peer)
+    origin = {"remote_addr": address, "certificate": [name]}
+    assert len(find_events(path, "denied", request=origin)) == 2
+
+
+@with_primary
+async def test_a_flood_without_a_token_is_counted_and_displaces_nothing(cluster: Cluster) -> None:
+    server, write = cluster.first, KVSRequest(op="set", dir_ent=DirEntry(key="a"))
+    # The error quotes this name, which makes the outcome `unknown`.
+    intruder = replace(applicant("a"), node="leadership lost" + "\1" * 500)
+    with patch.multiple(audit_log, TOKENLESS_BYTES_PER_S=0, TOKENLESS_BURST_BYTES=10_000):
+        async with audited(server) as path:
+            for number in range(50):
+                await send(server, methods.INVITATION_REDEEM, RedeemRequest(applicant=intruder))
+                await send(server, methods.KVS_APPLY, replace(write, token=f"invented-{number}"))
+            for token in (ROOT, cluster.initial_tokens["agent"]):
+                await send(server, methods.KVS_APPLY, replace(write, token=token), port=2)
+    assert path.stat().st_size < 20_000
+    for outcome in ("success", "denied"):
+        assert find_events(path, outcome, request={"remote_addr": "10.0.0.9:2"})
+    events = read_events(path)
+    recorded = [row for row in events if row["request"].get("remote_addr") == "10.0.0.9:1"]
+    counted = [row for row in events if row["request"]["operation"] == "throttled"]
+    assert len(recorded) + sum(row["object"]["events"] for row in counted) == 100
 
 
 @with_primary
