@@ -49,7 +49,8 @@ def test_a_killed_voter_is_taken_over_and_given_back(agents: Agents, store: str)
 
     for count in (1, 2):
         first.stop()
-        before = {row for row in _hashes(first) if "raft-proconsul" not in row[0].parts}
+        ours = {"raft-proconsul", "history"}
+        before = {row for row in _hashes(first) if ours.isdisjoint(row[0].parts)}
         _become(first, OURS)
         until(lambda n=count: first.log().count("took over from Consul") == n)
         until(lambda: first.get("/v1/kv/before?stale"))

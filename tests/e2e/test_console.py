@@ -522,7 +522,7 @@ def test_a_first_visitor_sees_one_cause_the_unknown_services_and_the_history(
         node_prefix "" { policy = "read" }
         service_prefix "" { policy = "read" }
         service_prefix "bulk-" { policy = "deny" }
-        service "inventory" { policy = "deny" }"""
+        service_prefix "inventory" { policy = "deny" }"""
     token, client = token_with(api, "visitor", rules), world.gateways("frankfurt")[0]
     world.envoy(world.gateways("singapore")[0]).kill()
     with tab(browser, world.url(client), token) as console:
