@@ -82,13 +82,13 @@ def packages(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def _repack_as_new(directory: Path) -> None:
     tree = directory / "tree"
+    shutil.rmtree(tree, ignore_errors=True)
     run("dpkg-deb", "--raw-extract", *directory.glob("dist/proconsul_*.deb"), tree)
     for path in (tree / "DEBIAN/control", *tree.glob("**/site-packages/proconsul/__init__.py")):
         text = re.sub(r'(?m)^(Version: |VERSION = ")[^-"]+', rf"\g<1>{NEW}", path.read_text())
         path.write_text(text)
     (directory / "new").mkdir(exist_ok=True)
     run("dpkg-deb", "-Znone", "--build", tree, directory / "new")
-    shutil.rmtree(tree)
 
 
 def boot(machines: list[Machine], packages: Path, *layers: Path) -> None:
