@@ -6,6 +6,7 @@ import gc
 import logging
 import math
 import os
+import sys
 from collections.abc import Generator, Iterator
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING
@@ -53,6 +54,12 @@ def pytest_collection() -> Generator[None, object, object]:
         return (yield)
     finally:
         gc.enable()
+
+
+def pytest_sessionfinish() -> None:
+    """Saves the data of `make coverage` early, because xdist kills a worker that needs 10 s to exit."""
+    if "COVERAGE_PROCESS_START" in os.environ:
+        sys.modules["coverage"].Coverage.current().save()
 
 
 @pytest.fixture(scope="module", autouse=True)

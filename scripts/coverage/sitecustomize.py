@@ -4,13 +4,14 @@ coverage.py writes its data when a process exits, but most agents end by SIGKILL
 signal on which they save their data and kill themselves, so that they still run no cleanup.
 """
 
+import atexit
 import contextlib
 import os
 import signal
 import subprocess
 import sys
 
-SAVE_TIMEOUT_S = 10.0
+SAVE_TIMEOUT_S = 60.0
 _send_signal = subprocess.Popen.send_signal
 
 
@@ -32,4 +33,6 @@ def _send_signal_after_saving(process: subprocess.Popen[bytes], number: int) -> 
 
 
 signal.signal(signal.SIGRTMIN, _save_and_die)
+# A process that exits is saving its data already
+atexit.register(signal.signal, signal.SIGRTMIN, signal.SIG_IGN)
 subprocess.Popen.send_signal = _send_signal_after_saving
