@@ -339,7 +339,7 @@ def check_intermediate(
         certificate.verify_directly_issued_by(root)
     except (ValueError, TypeError, InvalidSignature) as error:
         raise CertificateError(
-            f"could not verify intermediate cert against root: {error or 'wrong signature'}"
+            f"could not verify intermediate cert against root: {str(error) or 'wrong signature'}"
         ) from error
     if now >= found.not_after:
         raise CertificateError("could not verify intermediate cert against root: it has expired")

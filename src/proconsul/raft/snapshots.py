@@ -270,7 +270,9 @@ def _read_meta(directory: Path) -> Snapshot:
 
 def _fields(directory: Path) -> dict[str, Any]:
     """Returns the content of `meta.json`. Raises ValueError if it was changed."""
-    fields: dict[str, Any] = json.loads((directory / "meta.json").read_text(encoding="utf-8"))
+    fields = json.loads((directory / "meta.json").read_text(encoding="utf-8"))
+    if not isinstance(fields, dict):
+        raise ValueError("meta.json is not a JSON object")
     expected = fields.pop("MetaCRC32", None)  # old snapshots have none
     if expected is not None and expected != _crc(fields):
         raise ValueError("the checksum of meta.json is wrong")

@@ -211,11 +211,6 @@ class ConfigEntryQueries:
         """Returns True if an entry that Consul 1.8 cannot read was ever written."""
         return INTENTION_ENTRIES in self._tables().index
 
-    def has_later_kinds(self) -> bool:
-        """Returns True if an entry exists that Consul 1.8 cannot read."""
-        keys = self._tables().config_entries
-        return self.had_later_kinds() and any(kind in c.LATER_KINDS for kind, _ in keys)
-
     def leading_to(self, service: str) -> list[str]:
         """Returns the service and all services whose discovery chains reach it, in lower case."""
         callers: dict[str, list[str]] = {}

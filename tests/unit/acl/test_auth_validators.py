@@ -6,6 +6,7 @@ import asyncio
 import hmac
 import json
 import time
+from pathlib import Path
 from typing import Any
 
 import jwt
@@ -22,6 +23,7 @@ from proconsul.domain.acl.types import ACLAuthMethod
 from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.net.http import json_client
 from proconsul.runtime.clients import BusyError
+from proconsul.testing.certs import TestAuthority
 
 ISSUER, STRANGER, NOW = Issuer(), Issuer(), int(time.time())
 CLAIMS = ISSUER.claims()
@@ -229,3 +231,18 @@ async def test_kubernetes_must_confirm_a_service_account(monkeypatch: pytest.Mon
         api.documents[reviews] = b"HTTP/1.1 307 Moved\r\nLocation: /elsewhere\r\n\r\n"
         with pytest.raises(DomainError, match="status 307"):
             await remote.verify(signed(), NOW)
+
+
+def test_mistakes_in_the_settings_for_kubernetes_are_named(tmp_path: Path) -> None:
+    ca = Path(TestAuthority(tmp_path).client("dc1").ca).read_text()
+    valid = {"Host": "https://127.0.0.1:6443", "CACert": ca, "ServiceAccountJWT": signed()}
+    for change, message in (
+        ({"CACert": ""}, "CACert is required"),
+        ({"CACert": "damaged"}, "error parsing kubernetes ca"),
+        ({"Host": "https://["}, "Host is invalid"),
+        ({"ServiceAccountJWT": "a"}, "not a valid JWT"),
+    ):
+        with pytest.raises(DomainError, match=message):
+            validator(valid | change, "kubernetes")
+    with pytest.raises(PermissionDeniedError, match="JWT"):
+        asyncio.run(validator(valid, "kubernetes").verify("a", NOW))

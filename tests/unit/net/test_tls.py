@@ -412,3 +412,16 @@ def test_a_context_that_is_built_during_a_reload_is_not_kept(
     monkeypatch.setattr(tls_config, "_build", while_reloading)
     assert known.client() is not known.client()
     assert known.client() is known.client()
+
+
+def test_clients_cannot_be_verified_without_a_ca() -> None:
+    with pytest.raises(ConfigError, match="verify_incoming set, and no CA"):
+        TlsContexts(TlsConfig(verify_incoming=True))
+
+
+def test_a_damaged_ca_from_auto_encrypt_changes_nothing(tmp_path: Path) -> None:
+    tls = contexts(TestAuthority(tmp_path).server("s1", "dc1"))
+    with pytest.raises(ConfigError, match="CA certificate"):
+        tls.update_auto(tls_config.AutoTls(ca_pems=("damaged",)))
+    assert tls.auto == tls_config.AutoTls()
+    assert all(isinstance(end, TlsStream) for end in asyncio.run(shake(tls, tls)))

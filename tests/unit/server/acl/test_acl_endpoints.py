@@ -256,3 +256,43 @@ def test_legacy_tokens() -> None:
     assert asked("Bootstrap", DCSpecificRequest(), NOBODY).type == t.TYPE_MANAGEMENT
     with pytest.raises(ProconsulError, match="ACL bootstrap no longer allowed"):
         asked("Bootstrap", DCSpecificRequest(), NOBODY)
+
+
+def test_invalid_tokens_are_refused_and_change_nothing() -> None:
+    asked = Asked()
+    token = asked.token()
+    update, before = {"accessor_id": token.accessor_id}, asked.server.store.version
+    for fields, message in (
+        ({**update, "secret_id": token.accessor_id}, "Changing a tokens SecretID"),
+        ({**update, "secret_id": "manage"}, "Cannot modify root ACL"),
+        ({**update, "local": True}, "cannot toggle local mode"),
+        ({**update, "auth_method": "m"}, "Cannot change AuthMethod"),
+        ({**update, "expiration_ttl_ns": HOUR_NS}, "Cannot change expiration time"),
+        ({"secret_id": token.secret_id}, "already in use"),
+        ({"secret_id": token.accessor_id}, "already in use"),
+        ({"auth_method": "m"}, "disallowed outside of Login"),
+        ({"expiration_ttl_ns": -1}, "Token Expiration TTL"),
+        ({"expiration_ttl_ns": 1}, "cannot be less than"),
+        ({"rules": 'acl = "write"'}, "Rules cannot be specified"),
+        ({"type": "management"}, "Type cannot be specified"),
+        ({"policies": [t.ACLLink(name="none")]}, "No such ACL policy"),
+        ({"service_identities": [t.ACLServiceIdentity('a" {}')]}, "invalid name"),
+        ({"node_identities": [t.ACLNodeIdentity('a" {}', "dc1")]}, "invalid name"),
+        ({"node_identities": [t.ACLNodeIdentity("a", "")]}, "missing the datacenter"),
+    ):
+        with pytest.raises(ProconsulError, match=message):
+            asked.token(**fields)
+    assert asked.server.store.version == before
+
+
+def test_invalid_legacy_requests_are_refused() -> None:
+    for op, row, message in (
+        ("bootstrap-now", ACL(id="a", type="management"), "Invalid ACL Operation"),
+        ("delete", ACL(), "Missing ACL ID"),
+        ("delete", ACL(id="anonymous"), "Cannot delete anonymous token"),
+        ("set", ACL(type="root"), "Invalid ACL Type"),
+        ("set", ACL(id="manage", type="client"), "Cannot modify root ACL"),
+        ("set", ACL(type="client", rules="{{"), "rule compilation failed"),
+    ):
+        with pytest.raises(ProconsulError, match=message):
+            Asked()("Apply", r.ACLRequest(op=op, acl=row))

@@ -233,3 +233,35 @@ async def test_a_missing_claim_does_not_shorten_a_bound_name(tmp_path: Path) -> 
             await bind(world, "dc1", kind, name, auth_method=kind, bind_vars=variables)
             with pytest.raises(ProconsulError, match="team is missing or empty"):
                 await login(world, "dc1", kind)
+
+
+@on_a_loop
+async def test_a_login_cannot_be_cloned_and_its_rule_cannot_be_moved(tmp_path: Path) -> None:
+    async with federation(tmp_path, 1) as world:
+        await set_method(world, "dc1")
+        await bind(world, "dc1")
+        token = await login(world, "dc1")
+        with pytest.raises(ProconsulError, match="Cannot clone a token created from"):
+            await world.rpc("dc1", methods.ACL_TOKEN_CLONE, acl_token=token)
+        (rule,) = (await world.rpc("dc1", methods.ACL_BINDING_RULE_LIST)).binding_rules
+        for fields, message in (
+            ({"id": rule.id, "auth_method": "n"}, "immutable"),
+            ({"id": token.accessor_id}, "cannot find"),
+            ({"id": "a"}, "invalid UUID"),
+            ({"auth_method": ""}, "no AuthMethod"),
+        ):
+            with pytest.raises(ProconsulError, match=message):
+                await bind(world, "dc1", **fields)
+
+
+@on_a_loop
+async def test_a_login_needs_a_known_method_and_no_token(tmp_path: Path) -> None:
+    async with federation(tmp_path, 1) as world:
+        await set_method(world, "dc1")
+        for fields, message in (
+            ({"token": ""}, "Missing auth parameters"),
+            ({"token": "", "auth": r.ACLLoginParams("n", ISSUER.sign())}, "not found in dc1"),
+            ({"auth": r.ACLLoginParams("m", ISSUER.sign())}, "do not provide a token"),
+        ):
+            with pytest.raises(ProconsulError, match=message):
+                await world.rpc("dc1", methods.ACL_LOGIN, **fields)

@@ -57,6 +57,6 @@ def test_the_kind_is_refused_beside_a_server_of_consul(server: Any) -> None:
 
 
 def test_the_state_reports_that_consul_could_not_read_it(server: Any) -> None:
-    assert not server.store.config_entries.has_later_kinds()
+    assert not server.store.config_entries.had_later_kinds()
     write(server)
-    assert server.store.config_entries.has_later_kinds()
+    assert server.store.config_entries.had_later_kinds()

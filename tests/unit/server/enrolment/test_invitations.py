@@ -296,3 +296,15 @@ async def test_a_removed_datacenter_needs_a_new_invitation(cluster: Cluster) -> 
     assert (
         await enrol(await cluster.invite("dc2"), applicant("t1", "server"))
     ).bootstrap_expect == 1
+
+
+@with_primary
+async def test_invitations_are_limited_and_cannot_resize_a_running_datacenter(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(invitations, "INVITATIONS_MAX", 1)
+    with pytest.raises(DomainError, match="only to the servers of a new datacenter"):
+        await cluster.invite(servers=3)
+    await cluster.invite()
+    with pytest.raises(DomainError, match="invitations already"):
+        await cluster.invite()

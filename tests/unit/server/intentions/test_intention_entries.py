@@ -160,7 +160,7 @@ def test_deleting_a_source_deletes_the_hidden_row_and_the_empty_entry() -> None:
     server.write(entry(DENIED))
     server.delete(server.listed()[0].id)
     assert not server.listed()
-    assert not server.store.config_entries.has_later_kinds()
+    assert not server.store.config_entries._tables().config_entries
 
 
 def test_deleting_a_hidden_row_keeps_the_source() -> None:
