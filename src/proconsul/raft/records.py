@@ -32,9 +32,7 @@ class DamagedError(Exception):
 
 def open_environment(path: Path, map_bytes: int = MAP_BYTES) -> Any:
     """Opens the environment in the directory `path`. Raises `lmdb.Error`."""
-    return lmdb.open(
-        str(path), map_size=map_bytes, max_dbs=4, mode=0o600, meminit=False, max_readers=16
-    )
+    return lmdb.open(str(path), map_size=map_bytes, max_dbs=4, mode=0o600, max_readers=16)
 
 
 def pad_truncated_file(env: Any, path: Path) -> None:
