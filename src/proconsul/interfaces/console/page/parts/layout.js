@@ -81,9 +81,10 @@ export function prose(text) {
   return text.split("`").map((part, at) => (at % 2 ? html`<code>${part}</code>` : part));
 }
 
-/** @param {string | undefined} text */
+/** Starts a line for each alternative. @param {string | undefined} text */
 export function remedy(text) {
-  return text && html`<p class="remedy"><b>What to do:</b> ${prose(text)}</p>`;
+  const lines = text?.replaceAll(". If ", ".\nIf ");
+  return lines && html`<p class="remedy"><b>What to do:</b> ${prose(lines)}</p>`;
 }
 
 /** @param {Tone} tone @param {View} headline @param {View} [details] */
