@@ -29,9 +29,9 @@ def test_a_datacenter_is_rebuilt_from_a_snapshot_alone(tmp_path: Path, packages:
         old.types(f"SNAPSHOT={old.types(steps['list']).split()[-1]}; proconsul kv put kept no")
         old.types(steps["restore"], SLOW_S)
         assert old.types("proconsul kv get kept") == "yes"
-        old.types(f"cp $SNAPSHOT {tmp_path}/last.snap; systemctl stop proconsul", SLOW_S)
+        old.types("cp $SNAPSHOT /mnt/machines/last.snap; systemctl stop proconsul", SLOW_S)
 
-        new.types(f"SNAPSHOT={tmp_path}/last.snap")
+        new.types("SNAPSHOT=/mnt/machines/last.snap")
         for flags, remedy in (("-node other", "(s1)"), ("-datacenter dc2", "-datacenter dc1")):
             assert (
                 remedy in new.tries(f"proconsul setup {flags} -from-snapshot $SNAPSHOT", SLOW_S)[0]
