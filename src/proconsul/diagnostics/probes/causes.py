@@ -150,7 +150,7 @@ def _consequences(
             yield from ((vague, cut), (f"{_VIEW}/{name}", cut))
         outgoing = (cuts.get(f"{name}/{other.name}") for other in datacenters)
         yield from ((vague, cause) for cause in (*known, *outgoing) if cause)
-        if cut := cuts.get(f"{name}/{primary}") or cuts.get(f"{name}/{name}"):
+        if cut := cuts.get(f"{name}/{primary}") or cuts.get(f"{name}/{name}", ""):
             yield f"{blame.REPLICATION}/{name}", cut
     yield from _mutual_blame(cuts, nodes)
 

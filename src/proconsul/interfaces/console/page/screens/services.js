@@ -74,8 +74,8 @@ function serviceList({ Datacenters, Services }) {
   /** @type {[string, string][]} */
   const states = offered.map((state) => {
     const amount = byHealth.get(state)?.length ?? 0;
-    const atLeast = amount ? `${number(amount)}+` : "?";
-    return [state, `${title(state)} ${isPartial ? atLeast : number(amount)}`];
+    const lowerBound = amount ? `${number(amount)}+` : "?";
+    return [state, `${title(state)} ${isPartial ? lowerBound : number(amount)}`];
   });
   return html`
     <section class="card">
