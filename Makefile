@@ -2,7 +2,7 @@
 BIN := .venv/bin
 PYTEST_JOBS ?= 2
 # Tests with whole agents wait more than they compute: more of them fit beside each other
-AGENT_JOBS ?= 4
+AGENT_JOBS ?= 3
 PEERS_PYTEST := $(BIN)/python -m pytest -q -p no:randomly
 BY_FILE := -n $(AGENT_JOBS) --dist loadfile --no-loadscope-reorder
 NOT_QUICK := slow or peer or netns
@@ -12,7 +12,7 @@ CONSOLE := src/proconsul/interfaces/console
 NODE_BIN := .peers/console-tools/node_modules/.bin
 
 .PHONY: help setup demo test unit interop interop-current e2e soak fuzz explore sim lint lint-console format screenshots bench hold lock peers clean
-.PHONY: test-all test-rest lint-types lint-python coverage dist
+.PHONY: test-all test-rest lint-types lint-python lint-async coverage dist
 
 help:
 	@echo "make demo [ONCE=1]  federate two datacenters through Envoy gateways, and prove it"
@@ -50,7 +50,7 @@ test-all: test
 
 # All that `test` leaves out. The slow simulations use the processor time that waiting agents leave
 test-rest: setup peers lint-console
-	@$(MAKE) -o peers $(IN_PARALLEL) interop unit MARKS="$(NOT_QUICK)" PYTEST_JOBS=0
+	@$(MAKE) -o peers $(IN_PARALLEL) interop unit lint-async MARKS="$(NOT_QUICK)" PYTEST_JOBS=0
 	@$(MAKE) -o peers e2e
 
 # The order of tests, Python's hashes and Hypothesis's examples are the same in every run.
@@ -118,7 +118,7 @@ sim: setup
 	PROCONSUL_SIM_RUNS=$(RUNS) PROCONSUL_SIM_SEED=$(SEED) \
 	  $(BIN)/python -m pytest -n $(PYTEST_JOBS) -q tests/sim/test_raft_sim.py -k safety $(ARGS)
 
-lint: lint-python lint-types lint-console
+lint: lint-python lint-types lint-async lint-console
 
 lint-types: setup
 	$(BIN)/mypy
@@ -132,10 +132,12 @@ lint-python: setup
 	$(BIN)/deptry src
 	$(BIN)/vulture
 	$(BIN)/codespell src tests bench docs packaging scripts Makefile *.md
-	@# By far the slowest of them: on both cores, only where there is something for it to find, and
-	@# without the rules that ruff has too and that cost most
+
+# By far the slowest linter, so `make test` leaves it out. It reads only files in which it can find something, and
+# skips the expensive rules that ruff has too
+lint-async: setup
 	git grep -lw 'async def' -- 'src/*.py' | \
-	  xargs -P 2 -n 24 $(BIN)/flake8-async --disable=ASYNC9,ASYNC100,ASYNC300
+	  xargs -P 2 -n 24 nice $(BIN)/flake8-async --disable=ASYNC9,ASYNC100,ASYNC300
 
 # Without its tools, this check is skipped. In CI it fails instead, unless their registry cannot be reached
 lint-console:

@@ -88,6 +88,7 @@ def _check_secrets(guide: Guide) -> None:
         )
 
 
+@pytest.mark.soak
 def test_three_servers_are_installed_upgraded_and_taken_back(
     tmp_path: Path, packages: Path
 ) -> None:
