@@ -422,6 +422,7 @@ def test_a_new_leaders_event_makes_an_agent_compare_everything(
 
     async def test() -> None:
         agent = _agent("s1")
+        agent.anti_entropy._cluster_size = lambda: 1  # its gossip pool is not started
         compared: list[str] = []
         agent.anti_entropy.trigger_full = lambda: compared.append("all")  # type: ignore[method-assign]
 
