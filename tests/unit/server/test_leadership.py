@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
@@ -20,7 +19,6 @@ from proconsul.server.server import Server
 from proconsul.server.subsystem import Subsystem
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
-from proconsul.wire.raft import TimeoutNowRequest
 
 ELECTION_S = 10.0
 """Longer than any hand-over: what takes less did not wait for an election."""
@@ -45,22 +43,12 @@ def _in_three(
             )
             servers.append(Server(config, Metrics()))
         async with asyncio.timeout(60), running(*servers):
-            await until(lambda: all(s.raft.configuration()[0].servers for s in servers))
-            # Somebody's first election timeout is cut short
-            await _elect(servers[0])
-            await until(lambda: servers[0].ready_for_consistent_reads)
+            await until(lambda: any(s.ready_for_consistent_reads for s in servers), 45.0)
+            servers.sort(key=lambda server: not server.is_leader)
             await until(lambda: all(s.raft.leader for s in servers))
             await test(servers[0], servers[1:])
 
     asyncio.run(main())
-
-
-async def _elect(server: Server) -> None:
-    """As if leadership were transferred to it; again, where another's first election interfered."""
-    while not server.is_leader:
-        server._protocols.post(server.raft.handle, TimeoutNowRequest())
-        with contextlib.suppress(TimeoutError):
-            await until(lambda: server.is_leader, 5.0)
 
 
 def _put(key: str) -> kv.KVSRequest:

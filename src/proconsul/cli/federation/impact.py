@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -22,7 +23,10 @@ def affected(parsed: Parsed, links: Sequence[str]) -> list[str]:
     try:
         report = connect(parsed).get("/v1/internal/federation/impact", {"links": ",".join(links)})
     except CommandError as error:
-        return [f"  affected services: not known ({printable(str(error))})"]
+        reason = re.sub(
+            r"^Unexpected response code: \d+ \((?:Bad request: )?(.*)\)$", r"\1", str(error)
+        )
+        return [f"  affected services: not known ({printable(reason)})"]
     return [f"  {printable(line)}" for line in _lines(report)]
 
 
