@@ -59,7 +59,8 @@ class ViewRoute:
                 self._router.failed(server)
             raise
         response = await decode_response(method, body)
-        if is_local and isinstance(response, ChannelEvents):
+        # A server that does not know the channel says nothing about the leader.
+        if is_local and isinstance(response, ChannelEvents) and response.is_open:
             if clock() >= self._avoids_until:
                 self._follow(response.leader)
             if not response.known_leader and is_cut_off(body):
