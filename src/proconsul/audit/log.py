@@ -159,7 +159,8 @@ class AuditLog:
         def write(_lookup: object = None) -> None:
             auth = {} if principal is None else {"auth": _auth(principal.token, redact)}
             line = self._line(kind, began_ns, auth | fields)
-            is_exempt = is_success or principal is None or principal.is_authenticated
+            is_authenticated = principal is not None and principal.is_authenticated
+            is_exempt = is_success or is_authenticated or not self._tokens.settings.enabled
             if is_exempt or self._tokenless.take(time.monotonic(), len(line)):
                 self._put(line, has_priority=items_max == ITEMS_MAX)
             else:

@@ -219,6 +219,7 @@ async def test_a_flood_without_a_token_is_counted_and_displaces_nothing(cluster:
             for number in range(50):
                 await send(server, methods.INVITATION_REDEEM, RedeemRequest(applicant=intruder))
                 await send(server, methods.KVS_APPLY, replace(write, token=f"invented-{number}"))
+                await send(server, methods.KVS_APPLY, "not a request")
             for token in (ROOT, cluster.initial_tokens["agent"]):
                 await send(server, methods.KVS_APPLY, replace(write, token=token), port=2)
     assert path.stat().st_size < 20_000
@@ -227,7 +228,7 @@ async def test_a_flood_without_a_token_is_counted_and_displaces_nothing(cluster:
     events = read_events(path)
     recorded = [row for row in events if row["request"].get("remote_addr") == "10.0.0.9:1"]
     counted = [row for row in events if row["request"]["operation"] == "throttled"]
-    assert len(recorded) + sum(row["object"]["events"] for row in counted) == 100
+    assert len(recorded) + sum(row["object"]["events"] for row in counted) == 150
 
 
 @with_primary
