@@ -24,11 +24,13 @@ from bench.table.figures import Row
 from bench.table.loads import run_script
 from bench.table.quorum import KEYS, transact
 
-RANDOM_READS = """
+# `wrk.format` orders the headers differently in each process, which would double the distinct requests.
+RANDOM_READS = r"""
 local reads = {}
 init = function()
   math.randomseed(os.time())
-  for i = 1, %d do reads[i] = wrk.format("GET", string.format("%s", i - 1)) end
+  local headers = "Host: " .. wrk.host .. "\r\nX-Consul-Token: " .. wrk.headers["X-Consul-Token"]
+  for i = 1, %d do reads[i] = string.format("GET %s HTTP/1.1\r\n", i - 1) .. headers .. "\r\n\r\n" end
 end
 request = function() return reads[math.random(#reads)] end
 """
