@@ -133,6 +133,14 @@ def stage_program(tree: Path, libraries: Path) -> None:
     write(tree / "usr/lib/systemd/system-preset/80-proconsul.preset", "disable proconsul*\n")
 
 
+def stage_documentation(tree: Path) -> None:
+    """Adds the pages that messages refer to, such as docs/snapshots.md."""
+    target = tree / "usr/share/doc/proconsul"
+    shutil.copytree(ROOT / "docs", target / "docs", copy_function=shutil.copyfile)
+    for page in ROOT.glob("*.md"):
+        shutil.copyfile(page, target / page.name)
+
+
 def stage_completion(tree: Path, command: str) -> None:
     for shell, path in {
         "bash": f"bash-completion/completions/{command}",
@@ -183,6 +191,7 @@ def build_debs(work: Path, output: Path, wheel: Path) -> None:
         "envoy": next(envoy.glob("*.dist-info")).stem.partition("-")[2],
     }
     stage_program(work / "proconsul", libraries)
+    stage_documentation(work / "proconsul")
     stage_completion(work / "proconsul", "proconsul")
     os.renames(envoy / "envoy/_bin/envoy", work / "proconsul-envoy" / PREFIX / "bin/envoy")
     (work / "proconsul-consul/usr/bin").mkdir(parents=True)

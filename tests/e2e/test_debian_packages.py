@@ -31,6 +31,14 @@ def test_only_the_locked_runtime_dependencies_are_installed(packages: Path) -> N
     assert not [pin for pin in listed if re.match("pytest|ruff|mkdocs|setuptools|envoy", pin)]
 
 
+def test_the_pages_that_messages_name_are_installed(packages: Path) -> None:
+    sources = (path for path in ROOT.glob("src/proconsul/**/*") if path.suffix in {".py", ".js"})
+    named = {page for path in sources for page in re.findall(r"docs/[\w/-]+\.md", path.read_text())}
+    installed = packages / "installed/upper/usr/share/doc/proconsul"
+    assert "docs/snapshots.md" in named
+    assert [page for page in named if not (installed / page).is_file()] == []
+
+
 def test_data_survives_an_upgrade_a_removal_and_a_purge(tmp_path: Path, packages: Path) -> None:
     with some_machines(tmp_path, [1]) as [machine]:
         install([machine], packages)
