@@ -47,7 +47,7 @@ def healthy(console: Console, token: str) -> None:
     console.shows("Sign in with a token")
     photograph(console, "sign-in")
     console.submit("Sign in", Secret=token)
-    console.shows("Everything works")
+    console.shows("All servers, gateways and links work")
     console.page.wait_for_timeout(30_000)  # The charts of the servers need some points.
     for name in console.tour():
         photograph(console, name)
@@ -60,6 +60,8 @@ def broken(console: Console, world: World) -> None:
     for address, text in (
         ("nodes?dc=singapore", "singapore does not answer"),
         ("services", "singapore does not answer"),
+        ("servers?dc=singapore", "singapore does not answer"),
+        ("traffic", "incomplete"),
         ("path-test?from=virginia&to=singapore", "does not reach"),
         ("what-if?datacenter=virginia", "incomplete"),
         ("certificates", "incomplete"),
@@ -81,7 +83,7 @@ def broken(console: Console, world: World) -> None:
     world.kill_host(world.servers("frankfurt")[2])
     console.visit("servers")
     console.shows("What to do")
-    photograph(console, "broken-servers")
+    photograph(console, "degraded-servers")
     console.visit("federation")
     console.shows("Server frankfurt-s3 in frankfurt fails")
     photograph(console, "degraded-federation")

@@ -77,7 +77,7 @@ def test_10000_services_scroll_filter_and_change_without_a_pause(
 
 def test_a_killed_gateway_is_red_within_seconds(console: Console, world: World) -> None:
     console.visit("federation")
-    console.shows("Everything works")
+    console.shows("All servers, gateways and links work")
     began = time.monotonic()
     world.envoy(world.gateways("singapore")[0]).kill()
     console.shows("singapore-g1: fails")

@@ -25,7 +25,10 @@ def _status(parsed: Parsed) -> int:
         raise UsageError(f"Too many arguments (expected 0, got {len(parsed.args)})")
     with error_prefix("Error querying the servers"):
         overview = connect(parsed).get("/v1/internal/federation/servers")
-    advice = [(item["Cause"], f"{item['Reason']} {item['Remedy']}") for item in overview["Advice"]]
+    advice = [
+        (item["Cause"], f"{item['Reason'].rstrip('.')}. {item['Remedy']}")
+        for item in overview["Advice"]
+    ]
     if overview["View"] != "live":
         raise CommandError("\n".join(text for _, text in advice))
     if not (report := overview.get("Snapshots")):

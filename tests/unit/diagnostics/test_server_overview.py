@@ -61,3 +61,15 @@ def test_an_unreachable_datacenter_keeps_its_servers_with_their_age() -> None:
         assert [server.state for server in last.servers] == ["unknown"] * 3
 
     virtual_time.run(main())
+
+
+@pytest.mark.parametrize(
+    ("datacenter", "command"), [("dc1", "members"), ("dc2", "federation test dc1 dc2")]
+)
+def test_the_remedy_for_a_silent_datacenter_is_a_whole_command(
+    datacenter: str, command: str
+) -> None:
+    servers = Servers("dc1", "dc2")
+    servers.silent.add(datacenter)
+    overview = virtual_time.run(ServerOverviews(servers.client).get(datacenter))
+    assert [f"`proconsul {command}`" in item.remedy for item in overview.advice] == [True]

@@ -141,7 +141,9 @@ class ProbeClient:
                 response = await self.rpc(method, request)
                 return ProbeResult(response)
         except (ProconsulError, OSError) as error:  # a timeout is an OSError without a text
-            return ProbeResult(problem=_problem(asked, str(error) or f"silent for {timeout_s:g} s"))
+            message = str(error) or f"silent for {timeout_s:g} s"
+        datacenter = getattr(request, "datacenter", "") or self.home
+        return ProbeResult(problem=_problem(asked, message, self.home, datacenter))
 
 
 def leader_of(peers: list[RaftServer]) -> str:
@@ -149,7 +151,7 @@ def leader_of(peers: list[RaftServer]) -> str:
     return next((peer.node for peer in peers if peer.leader), "")
 
 
-def _problem(asked: str, error: str) -> Problem:
+def _problem(asked: str, error: str, home: str, datacenter: str) -> Problem:
     if is_denial(error):
         remedy = 'Use a global token that has operator = "read" there.'
         return Problem(findings.DENIED, f"{asked} refuses the token: {error}", remedy)
@@ -166,5 +168,8 @@ def _problem(asked: str, error: str) -> Problem:
         return Problem(findings.NO_SUCH_SERVER, reason, remedy)
     if NO_PATH_TO_DATACENTER in error:
         return Problem(findings.NO_SUCH_DATACENTER, reason, remedy)
-    remedy = "`proconsul federation test` shows the hop that fails on the route there."
+    if datacenter == home:
+        remedy = "Start the servers that `proconsul members` lists as failed, or read their logs."
+    else:
+        remedy = f"`proconsul federation test {home} {datacenter}` shows the hop that fails."
     return Problem(findings.SILENT, reason, remedy)

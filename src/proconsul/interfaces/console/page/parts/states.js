@@ -63,12 +63,12 @@ export function answered(feed, rights, show) {
 }
 
 /**
- * Links to the test of the path from the agent's datacenter to another one.
+ * Links to the causes of outages, and to the test of the path from the agent's datacenter to another one.
  * @param {string} datacenter
  */
-export function pathTestLink(datacenter) {
+export function outageLinks(datacenter) {
   const address = link("path-test", { from: agentFeed().value?.Datacenter, to: datacenter });
-  return html`<p>${anchor(address, `Test the path to ${datacenter}`)}</p>`;
+  return html`<p>${anchor(link("federation"), "See the cause")} · ${anchor(address, `Test the path to ${datacenter}`)}</p>`;
 }
 
 /**
@@ -78,7 +78,7 @@ export function pathTestLink(datacenter) {
  */
 function diagnosis({ query: { dc } }, error) {
   if (error.isAgentGone || error.status < 500) return "";
-  if (dc && dc !== agentFeed().value?.Datacenter) return pathTestLink(String(dc));
+  if (dc && dc !== agentFeed().value?.Datacenter) return outageLinks(String(dc));
   return html`<p>${anchor(link("servers"), "Check the servers")}</p>`;
 }
 
@@ -126,7 +126,7 @@ export function gapNotices(gaps) {
     notice("warn", `The answer for ${gap.Datacenter} is incomplete`, [
       prose(gap.Reason),
       remedy(gap.Remedy),
-      gap.Cause === "unreachable" && pathTestLink(gap.Datacenter),
+      gap.Cause === "unreachable" && outageLinks(gap.Datacenter),
     ]),
   );
 }

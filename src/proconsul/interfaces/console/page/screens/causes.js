@@ -26,7 +26,8 @@ export function causes({ Causes, Datacenters, State }) {
   const silent = Datacenters.filter(({ View }) => View === "pending").map(({ Name }) => Name);
   if (silent.length) return notice("unknown", "Measuring…", `Waiting for ${silent.join(", ")}.`);
   if (State !== "works") return notice("unknown", "No problem is known", "Some links cannot be measured.");
-  return notice("good", "Everything works", "No server, gateway or link reports a problem.");
+  const servers = anchor(link("servers"), "Servers");
+  return notice("good", "All servers, gateways and links work", html`For disks and snapshots, see ${servers}.`);
 }
 
 /** @param {Cause} cause @param {number} at */

@@ -58,6 +58,10 @@ export function configEntries() {
   /** @type {Feed<ConfigEntry[]>} */
   const feed = watch(path`config/${kind}`);
   const create = button("New entry", () => edit({ Kind: kind, Name: "", ...KINDS[kind] }), "primary");
+  const advice =
+    kind === "service-intentions"
+      ? "Intentions can exist without such entries. The screen Intentions lists all of them."
+      : "The defaults apply.";
   return [
     heading("Config entries", "Protocols, routes, failover and gateways of the mesh, in all datacenters.", create),
     switcher(
@@ -71,7 +75,7 @@ export function configEntries() {
     !parameter("kind")
       ? loading()
       : answered(feed, READ, (all) =>
-          all?.length ? entries(all.map(named)) : empty("entries of this kind", "The defaults apply.", READ),
+          all?.length ? entries(all.map(named)) : empty("entries of this kind", advice, READ),
         ),
   ];
 }

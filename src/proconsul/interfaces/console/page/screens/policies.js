@@ -102,7 +102,7 @@ function roleList(all) {
       <header class="filters">${searchBox("Search names and policies")}</header>
       ${table("Roles", rows, [
         { name: "Role", cell: (role) => html`<strong>${role.Name}</strong>` },
-        { name: "Rights from", cell: grantChips },
+        { name: "Permissions from", cell: grantChips },
         { name: "Description", kind: "wide", cell: (role) => role.Description },
         {
           name: "Actions",

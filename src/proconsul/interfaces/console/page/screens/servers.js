@@ -8,7 +8,7 @@ import { chosenDatacenter, datacenterPicker } from "../parts/controls.js";
 import { marked, status, toneOf } from "../parts/icons.js";
 import { anchor, card, facts, figures, heading, note, notice, prose, remedy, tally } from "../parts/layout.js";
 import { OPERATOR_READ } from "../parts/reads.js";
-import { answered } from "../parts/states.js";
+import { answered, outageLinks } from "../parts/states.js";
 
 /** @import {Autopilot, Metric, Server, ServersReport} from "../../types/federation.js" */
 
@@ -28,11 +28,14 @@ export function servers() {
 /** @param {ServersReport} report */
 function overview(report) {
   const { Datacenter, View, AgeSeconds, Advice, Servers, Autopilot } = report;
-  const age = AgeSeconds !== null && `You see the answer from ${duration(AgeSeconds)} ago.`;
+  // The only advice for an unreachable datacenter says that it does not answer.
+  const outage = View === "unreachable" && [
+    AgeSeconds !== null && html`<p>You see the answer from ${duration(AgeSeconds)} ago.</p>`,
+    outageLinks(Datacenter),
+  ];
   return html`
-    ${View === "unreachable" && notice("bad", `Datacenter ${Datacenter} does not answer`, age)}
     ${View === "live" && quorum(report)}
-    ${Advice.map((advice) => notice(toneOf(advice.Severity), prose(advice.Reason), remedy(advice.Remedy)))}
+    ${Advice.map(({ Severity, Reason, Remedy }) => notice(toneOf(Severity), prose(Reason), [remedy(Remedy), outage]))}
     ${View === "live" && snapshots(report)}
     <div class="tiles">
       ${Servers.map((server) => serverCard(server, Datacenter, View === "live"))}

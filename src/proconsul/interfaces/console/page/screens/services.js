@@ -6,8 +6,8 @@ import { link, parameter } from "../lib/route.js";
 import { picker, searchBox, searched, switcher } from "../parts/controls.js";
 import { marked, status, toneOf } from "../parts/icons.js";
 import { anchor, chips, heading, notice } from "../parts/layout.js";
-import { agentFeed, CATALOG_READ, servicesFeed } from "../parts/reads.js";
-import { answered, empty } from "../parts/states.js";
+import { CATALOG_READ, servicesFeed } from "../parts/reads.js";
+import { answered, empty, outageLinks } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { service } from "./service.js";
 
@@ -41,12 +41,10 @@ function datacenterNotice({ Name, Status, Error, LastContact }, all) {
   const shown = all.some(({ Unknown }) => Unknown.includes(Name))
     ? "The services that it had are listed as unknown."
     : "Its services are not known here, and are missing from the list.";
-  const test = anchor(link("path-test", { from: agentFeed().value?.Datacenter ?? "", to: Name }), "Test the path");
-  return notice(
-    "bad",
-    `Datacenter ${Name} does not answer`,
-    html`<p title=${Error}>${seen}${shown} ${anchor(link("federation"), "See the cause")} · ${test}</p>`,
-  );
+  return notice("bad", `Datacenter ${Name} does not answer`, [
+    html`<p title=${Error}>${seen}${shown}</p>`,
+    outageLinks(Name),
+  ]);
 }
 
 /** @param {ServiceRow[]} all */

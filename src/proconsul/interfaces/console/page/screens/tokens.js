@@ -74,7 +74,7 @@ function tokenList(all, dc) {
       </header>
       ${table("Tokens", rows, [
         { name: "Token", cell: (row) => anchor(link("tokens", { dc, accessor: row.AccessorID }), nameOf(row)) },
-        { name: "Rights from", cell: grantChips },
+        { name: "Permissions from", cell: grantChips },
         { name: "Valid in", kind: "wide", width: "16%", cell: (row) => (row.Local ? dc : "All datacenters") },
         {
           name: "Expires",
@@ -117,7 +117,7 @@ function properties(row, dc) {
   const content = facts([
     ["Accessor", html`<code>${row.AccessorID}</code>`],
     ["Secret", secret],
-    ["Rights from", chips(grantNames(row), 64)],
+    ["Permissions from", chips(grantNames(row), 64)],
     ["Valid in", row.Local ? dc : "All datacenters"],
     ["Created", [date(row.CreateTime), row.AuthMethod ? ` by a login with ${row.AuthMethod}` : ""]],
     ["Expires", row.ExpirationTime ? date(row.ExpirationTime) : "Never"],
