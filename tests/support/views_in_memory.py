@@ -112,8 +112,8 @@ class Client(ClientInMemory):
         token = t.ACLToken(accessor_id=ID, secret_id="app", policies=[t.ACLLink(ID)], **fields)
         self.server.apply(Type.ACL_TOKEN_SET, r.ACLTokenBatchSetRequest([token]))
 
-    def register(self, node: str, service: str = "web", port: int = 80) -> None:
-        row = c.NodeService(id=service, service=service, port=port)
+    def register(self, node: str, service: str = "web", port: int = 80, address: str = "") -> None:
+        row = c.NodeService(id=service, service=service, port=port, address=address)
         request = c.RegisterRequest(node=node, address=f"10.0.0.{node[1:]}", service=row)
         self.server.apply(Type.REGISTER, request)
 

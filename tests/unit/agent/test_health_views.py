@@ -128,21 +128,37 @@ async def test_an_expired_token_loses_its_watches_and_cached_responses(client: C
     assert (await client.http.ask(CACHED, "app")).status == 403
 
 
-@scenario
-async def test_cached_responses_follow_their_own_view_only(client: Client) -> None:
-    async def addresses() -> list[str]:
-        answer: Any = dns.handle(question, "127.0.0.1", False)
-        data = answer if isinstance(answer, bytes) else await answer
-        return [str(record.rdata) for record in dnslib.DNSRecord.parse(data).rr]
-
-    question = bytes(dnslib.DNSRecord.question("web.service.consul").pack())
+def dns_of(client: Client) -> DnsServer:
     settings, clock = DnsSettings("dc1", "c1", (b"consul",)), asyncio.get_running_loop().time
     no_recursor: Any = None
-    dns = DnsServer(
-        client.agent, settings, no_recursor, lambda: "app", random.Random(), clock, clock
-    )
+    rng = random.Random(1)
+    return DnsServer(client.agent, settings, no_recursor, lambda: "app", rng, clock, clock)
+
+
+async def addresses(dns: DnsServer, question: bytes) -> list[str]:
+    answer: Any = dns.handle(question, "127.0.0.1", False)
+    data = answer if isinstance(answer, bytes) else await answer
+    return [str(record.rdata) for record in dnslib.DNSRecord.parse(data).rr]
+
+
+@scenario
+async def test_the_instances_behind_an_alias_are_drawn_again_each_second(client: Client) -> None:
+    for number in range(2, 9):
+        client.register(f"n{number}")
+    client.register("n1", "web-alias", address="web.service.consul")
+    question = bytes(dnslib.DNSRecord.question("web-alias.service.consul").pack())
+    dns, seen = dns_of(client), set[str]()
+    for _ in range(30):
+        seen.update(await addresses(dns, question))
+        await asyncio.sleep(1)
+    assert seen == {"web.service.consul.", *(f"10.0.0.{number}" for number in range(1, 9))}
+
+
+@scenario
+async def test_cached_responses_follow_their_own_view_only(client: Client) -> None:
+    dns, question = dns_of(client), bytes(dnslib.DNSRecord.question("web.service.consul").pack())
     for _ in range(2):
-        assert await addresses() == ["10.0.0.1"]
+        assert await addresses(dns, question) == ["10.0.0.1"]
         assert b"Query-Backend: streaming" in (await client.http.ask(STALE, "app")).head
     await client.read(service_name="web2")
     client.register("n3", "web2")
@@ -153,7 +169,7 @@ async def test_cached_responses_follow_their_own_view_only(client: Client) -> No
     client.allow(nodes="n2")
     await asyncio.sleep(0.01)
     assert not client.http.lookup(STALE, "app")
-    assert await addresses() == ["10.0.0.2"]
+    assert await addresses(dns, question) == ["10.0.0.2"]
     client.is_silent = True
     await asyncio.sleep(3)
     assert not dns._cache.get(question, False)

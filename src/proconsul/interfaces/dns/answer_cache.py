@@ -119,7 +119,8 @@ class AnswerCache:
         if self._version[0] is None and not views:
             return
         has_serial = reply.authority or reply.question.qtype == dns.SOA
-        expires_at = int(self._clock()) + 1 if has_serial else math.inf
+        has_alias = len(views) > 1  # the instances behind it are a random choice without a pool
+        expires_at = int(self._clock()) + 1 if has_serial or has_alias else math.inf
         key = question_key(request), tcp
         came_before = self._forget(key)
         cached: bytes | Pool | SrvPool | None = answer[2:]
