@@ -45,7 +45,7 @@ STARTS_AT_ONCE = 50
 RECOVERY_S_MAX = 300.0
 HEADER = """\
 | Clients | Instances | CPU, % of a core | Memory, MiB | Delay of a change: median, ms | p99, ms \
-| Recovery, s | Server's CPU for it, s | Peak memory in it, MiB |
+| Recovery, s | CPU in recovery, s | Peak memory in recovery, MiB |
 |---:|---:|---:|---:|---:|---:|---:|---:|---:|"""
 
 
