@@ -122,9 +122,10 @@ def test_a_frozen_store_delays_neither_writes_nor_a_stop(tmp_path: Path) -> None
         for number in range(20):
             server.put(f"/v1/kv/{number}", os.urandom(500_000))
         until(lambda: report(server)["Last"]["SizeBytes"] > 10e6, step=1)
-        reload(server, snapshot={"interval": "2s", "timeout": "30s"})
+        # The S3 client gives up by itself after 20 to 60 s, depending on the size of socket buffers.
+        reload(server, snapshot={"interval": "2s", "timeout": "15s"})
         s3.process.send_signal(signal.SIGSTOP)
-        until(lambda: "did not finish within 30s" in report(server)["Reason"], 240, step=1)
+        until(lambda: "did not finish within 15s" in report(server)["Reason"], 240, step=1)
         assert server.put("/v1/kv/a", "1")
         s3.process.send_signal(signal.SIGCONT)
         until(lambda: not report(server)["Failures"], step=1)
