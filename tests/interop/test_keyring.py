@@ -124,8 +124,9 @@ def test_a_server_that_was_away_during_a_rotation_joins_with_the_new_key_alone(
         away.start()
         until(lambda: stays.members() == {"stays": 1, "away": 1})
         until(lambda: _wan(stays) == [1, 1])
-        for name in FILES:
-            assert (away.path / "data/serf" / name).read_text() == json.dumps([new], indent=2)
+        # The new key is saved only after a member has accepted it, so the files follow the join
+        files = [away.path / "data/serf" / name for name in FILES]
+        until(lambda: all(file.read_text() == json.dumps([new], indent=2) for file in files))
     finally:
         agents.close()
 

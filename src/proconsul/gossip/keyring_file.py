@@ -126,9 +126,13 @@ def save(path: Path, keys: Sequence[bytes], encrypt: bytes | None = None) -> Non
 
     Raises `KeyringFileError`.
     """
-    if encrypt is not None:
+    # The digest marks `encrypt` as old. So that a crash between the writes is harmless, it is written before
+    # the file loses that key, and after the file gains it.
+    if encrypt is not None and encrypt not in keys:
         _write(_digest_file(path), _digest(encrypt))
     _write(path, json.dumps([b64encode(key).decode() for key in keys], indent=2))
+    if encrypt is not None and encrypt in keys:
+        _write(_digest_file(path), _digest(encrypt))
 
 
 def _write(path: Path, text: str) -> None:

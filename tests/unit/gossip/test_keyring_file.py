@@ -72,6 +72,32 @@ def test_encrypt_counts_as_old_beside_a_file_of_consuls_until_it_is_changed(tmp_
     assert keyring_file.newer_key(path, b"3" * 16, ring) == b"3" * 16
 
 
+@pytest.mark.parametrize("blocked", ["k.new", "k.encrypt.new"])
+def test_an_interrupted_save_does_not_lose_a_corrected_encrypt(
+    tmp_path: Path, blocked: str
+) -> None:
+    path = tmp_path / "k"
+    keyring_file.save(path, [ONE], encrypt=ONE)
+    (tmp_path / blocked).mkdir()
+    with pytest.raises(keyring_file.KeyringFileError):
+        keyring_file.save(path, [TWO], encrypt=TWO)
+    ring = keyring_file.load(path, TWO, "LAN")
+    assert ring is not None
+    assert TWO in (ring.primary, keyring_file.newer_key(path, TWO, ring))
+
+
+@pytest.mark.parametrize("blocked", ["k.new", "k.encrypt.new"])
+def test_an_interrupted_save_does_not_bring_a_removed_key_back(
+    tmp_path: Path, blocked: str
+) -> None:
+    path = tmp_path / "k"
+    keyring_file.save(path, [ONE, TWO], encrypt=ONE)
+    (tmp_path / blocked).mkdir()
+    with pytest.raises(keyring_file.KeyringFileError):
+        keyring_file.save(path, [ONE], encrypt=TWO)
+    assert keyring_file.newer_key(path, TWO, keyring_file.load(path, TWO, "LAN")) is None
+
+
 def test_without_key_and_file_gossip_is_plain(tmp_path: Path) -> None:
     assert keyring_file.load(tmp_path / "k", None, "LAN") is None
     assert not (tmp_path / "k").exists()
