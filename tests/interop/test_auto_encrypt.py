@@ -5,9 +5,11 @@ The servers demand certificates of everybody, and their own are verified by name
 
 from __future__ import annotations
 
+import signal
 import socket
 import ssl
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +17,7 @@ import pytest
 from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, ready, until
 from mesh_ca_support import new_key
 
+from proconsul.net.tls_config import load_pair
 from proconsul.testing.certs import TestAuthority
 
 MASTER, AGENT = ("11111111-2222-3333-4444-55555555555" + digit for digit in "56")
@@ -132,3 +135,42 @@ def test_who_may_not_be_a_node_gets_no_certificate(agents: Agents) -> None:
     policy = server.get("/v1/acl/policy/name/another")
     server.put(f"/v1/acl/policy/{policy['ID']}", policy | {"Rules": 'node "c0" {policy = "write"}'})
     until(lambda: "automatically upgraded to TLS" in client.log())
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_a_client_that_waits_for_its_certificate_can_be_stopped(
+    agents: Agents, number: int
+) -> None:
+    client = agents.make(OURS, "c0", auto_encrypt={"tls": True}, retry_join=["127.0.0.1"]).start()
+    until(lambda: "AutoEncrypt.Sign RPC failed" in client.log())
+    assert "the first answer of the servers is not verified" in client.log()
+    assert client.stop(number) == 0
+
+
+def test_https_with_an_automatic_certificate_can_demand_one_of_its_callers(agents: Agents) -> None:
+    server, ca_file = _server(agents, OURS)
+    _may_be(server, "c0")
+    client = agents.client(
+        OURS, "c0", server, ca_file=ca_file, acl=_acl(AGENT), auto_encrypt={"tls": True},
+        verify_incoming_https=True, ports={"https": 8501, "dns": -1},
+    )  # fmt: skip
+    root = ready(client).get("/v1/connect/ca/roots")["Roots"][0]["RootCert"]
+
+    def is_served(cert_pem: str, key_pem: str) -> bool:
+        context = ssl.create_default_context(cadata=root)
+        if cert_pem:
+            load_pair(context, cert_pem, key_pem)
+        with (
+            socket.create_connection((client.address, 8501), timeout=60) as plain,
+            suppress(ssl.SSLError, ConnectionError),
+            context.wrap_socket(plain, server_hostname="localhost") as secure,
+        ):
+            secure.sendall(b"GET /v1/status/leader HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            return secure.recv(12) == b"HTTP/1.1 200"
+        return False
+
+    leaf = server.get("/v1/agent/connect/ca/leaf/web")
+    stranger = TestAuthority(agents.path, "stranger").client("dc1")
+    assert is_served(leaf["CertPEM"], leaf["PrivateKeyPEM"])
+    assert not is_served(Path(stranger.certificate).read_text(), Path(stranger.key).read_text())
+    assert not is_served("", "")

@@ -37,8 +37,13 @@ def test_the_root_moves_to_vault_and_back(tmp_path: Path) -> None:
 
         config = vault.ca_config("root", "dc1", approle=True)
         stealing = {"type": "approle", "params": {"role_id_file_path": "/etc/passwd"}}
+        unreadable = {"type": "approle", "params": {"role_id_file_path": "/run/secrets/vault/none"}}
         for wrong, message in (
             ({"tls_server_name": "other"}, "certificate verify failed"),
+            ({"ca_file": ""}, "certificate verify failed"),
+            ({"ca_file": "", "ca_path": str(tmp_path / "none")}, "cannot load CAFile, CAPath"),
+            ({"cert_file": vault.files.ca, "key_file": vault.files.key}, "cannot load CAFile"),
+            ({"auth_method": unreadable}, "cannot read the credentials of AppRole"),
             ({"intermediate_pki_path": "other"}, "permission denied"),
             ({"auth_method": stealing}, "may not be read"),
             ({"auth_method": {"type": "aws"}}, '"aws" is not supported'),

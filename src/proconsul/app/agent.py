@@ -187,7 +187,12 @@ class _Process:
         from proconsul.app import auto_encrypt
 
         self._automatic = auto_encrypt.create(self._config, agent, self._joining.resolver)
-        return await auto_encrypt.obtain(self._automatic, self._ended, self._scope)
+        getting = self._scope.spawn("auto-encrypt", self._automatic.obtain())
+        await self._until_end(agent, getting)
+        if self._ended.is_set():
+            return False
+        getting.result()
+        return True
 
     def _renewer(self, agent: Agent) -> CertificateRenewer | None:
         config = self._config

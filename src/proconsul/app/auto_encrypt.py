@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import random
 from collections.abc import Callable
-from contextlib import suppress
 
 from proconsul.agent.agent import Agent
 from proconsul.agent.mesh.auto_encrypt import AutoEncrypt, AutoEncryptSettings
@@ -16,7 +14,6 @@ from proconsul.config.auto_config import received_token
 from proconsul.config.model import AgentConfig
 from proconsul.net.dns_exchange import DnsError, lookup_host
 from proconsul.rpc.insecure import InsecureCaller
-from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import Address
 
 log = logging.getLogger("proconsul.agent.auto-config")
@@ -79,18 +76,3 @@ def create(config: AgentConfig, agent: Agent, resolver: Callable[[], Resolver]) 
         )
     caller = InsecureCaller(tls, config.domain, config.addresses.rpc_bind[0])
     return AutoEncrypt(settings, tls, caller, random.SystemRandom())
-
-
-async def obtain(automatic: AutoEncrypt, ended: asyncio.Event, scope: TaskScope) -> bool:
-    """Get the first certificate. Returns False if the agent is asked to stop before there is one."""
-    getting = scope.spawn("auto-encrypt", automatic.obtain())
-    ending = scope.spawn("ended", ended.wait())
-    await asyncio.wait((getting, ending), return_when=asyncio.FIRST_COMPLETED)
-    ending.cancel()
-    if getting.done():
-        getting.result()
-        return True
-    getting.cancel()
-    with suppress(asyncio.CancelledError):
-        await getting
-    return False

@@ -55,9 +55,9 @@ class Servers:
         )
 
 
-async def _made() -> tuple[AutoEncrypt, Servers, TlsContexts]:
+async def _made(days_ago: int = 0) -> tuple[AutoEncrypt, Servers, TlsContexts]:
     primary = Datacenter("dc1")
-    primary.now_ns = time.time_ns()
+    primary.now_ns = time.time_ns() - days_ago * 86_400 * 10**9
     await primary.ca.initialize_primary()
     servers, tls = Servers(primary), TlsContexts(TlsConfig())
 
@@ -140,6 +140,31 @@ def test_it_is_renewed_and_got_anew_once_it_expired(monkeypatch: pytest.MonkeyPa
             await asyncio.sleep(0.005)
         assert tls.auto.cert_pem != first
         keeping.cancel()
+
+    _run(test)
+
+
+@pytest.mark.parametrize(("days_ago", "is_replaced"), [(0, False), (10, True)])
+def test_only_an_expired_certificate_is_replaced_by_a_call_without_one(
+    days_ago: int, is_replaced: bool
+) -> None:
+    async def test() -> None:
+        automatic, servers, tls = await _made(days_ago)
+        await automatic.obtain()
+        first, calls, retried = tls.auto.cert_pem, list[int](), asyncio.Event()
+        servers.primary.now_ns = time.time_ns()
+
+        async def fail(_request: LeafRequest, index: int, _wait: float) -> CachedLeaf:
+            calls.append(index)
+            if len(calls) > 1:
+                retried.set()
+            raise ProconsulError("no servers")
+
+        leaves: Any = SimpleNamespace(seed=lambda *_: None, get=fail)
+        keeping = asyncio.create_task(automatic.keep_certificate(leaves))
+        await retried.wait()
+        keeping.cancel()
+        assert (tls.auto.cert_pem != first) == is_replaced
 
     _run(test)
 
