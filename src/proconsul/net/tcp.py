@@ -166,14 +166,19 @@ class TcpStream(asyncio.BufferedProtocol):
         if self.on_lost is not None:
             self.on_lost()
             self.on_lost = None
+        in_transit = [sock]
         try:
-            await loop.run(self._arrive(sock))
+            await loop.run(self._arrive(in_transit))
         except asyncio.CancelledError:
             # It may have arrived at that moment, but nobody would serve it.
             loop.post(self.abort)
             raise
+        finally:
+            if in_transit:  # the other loop has not begun, so no transport will close it
+                sock.close()
 
-    async def _arrive(self, sock: socket.socket) -> None:
+    async def _arrive(self, in_transit: list[socket.socket]) -> None:
+        sock = in_transit.pop()
         try:
             _ = await asyncio.get_running_loop().connect_accepted_socket(lambda: self, sock)
         except OSError as error:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import socket
+import threading
 from collections.abc import Awaitable, Callable
 
 import pytest
@@ -11,6 +13,7 @@ import uvloop
 from proconsul.net.stream import Receiver, StreamError
 from proconsul.net.tcp import ConnectError, TcpStream, connect
 from proconsul.net.tcp_server import TcpServer
+from proconsul.runtime.loops import LoopThread
 
 
 def run(test: Callable[[], Awaitable[None]]) -> None:
@@ -154,5 +157,27 @@ def test_a_connection_that_arrives_as_the_server_closes_is_dropped() -> None:
         with pytest.raises(StreamError, match="closed"):
             await stream.write(b"hello")
         await other.aclose()
+
+    run(test)
+
+
+def test_a_move_that_is_cancelled_before_the_other_loop_begins_it_closes_the_connection() -> None:
+    may_continue = threading.Event()
+
+    async def test() -> None:
+        other = LoopThread("other")
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            stream = await connect(listener.getsockname(), soon())
+            with listener.accept()[0] as peer:
+                other.post(may_continue.wait, 20)
+                moving = asyncio.create_task(stream.move_to(other))
+                await asyncio.sleep(0)
+                moving.cancel()
+                await asyncio.sleep(0)
+                may_continue.set()
+                await asyncio.wait([moving])
+                peer.settimeout(5)
+                assert await asyncio.to_thread(peer.recv, 1) == b""
+        await other.stop()
 
     run(test)
