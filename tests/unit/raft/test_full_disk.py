@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+import uvloop
 from raft_support import Member, leader_of, soon
 from typing_extensions import override
 
@@ -86,7 +87,7 @@ def test_a_full_disk_refuses_writes_until_there_is_space(tmp_path: Path) -> None
         assert not member.failures
         await member.stop()
 
-    asyncio.run(run())
+    uvloop.run(run())
 
 
 def test_a_leader_without_space_lets_another_lead(tmp_path: Path) -> None:
@@ -113,7 +114,7 @@ def test_a_leader_without_space_lets_another_lead(tmp_path: Path) -> None:
         for member in members:
             await member.stop()
 
-    asyncio.run(run())
+    uvloop.run(run())
 
 
 def test_where_nobody_has_space_callers_are_told_so(tmp_path: Path) -> None:
@@ -140,7 +141,7 @@ def test_where_nobody_has_space_callers_are_told_so(tmp_path: Path) -> None:
         for member in members:
             await member.stop()
 
-    asyncio.run(run())
+    uvloop.run(run())
 
 
 def test_a_follower_without_space_catches_up(tmp_path: Path) -> None:
@@ -158,7 +159,7 @@ def test_a_follower_without_space_catches_up(tmp_path: Path) -> None:
         for member in members:
             await member.stop()
 
-    asyncio.run(run())
+    uvloop.run(run())
 
 
 def test_a_disk_that_fails_otherwise_halts(tmp_path: Path) -> None:
@@ -174,7 +175,7 @@ def test_a_disk_that_fails_otherwise_halts(tmp_path: Path) -> None:
         assert disks["a"].tried == tried  # never again: what such a disk says is worth nothing
         await member.stop()
 
-    asyncio.run(run())
+    uvloop.run(run())
 
 
 def test_what_arrives_during_a_sync_shares_the_next_one(tmp_path: Path) -> None:
@@ -197,7 +198,7 @@ def test_what_arrives_during_a_sync_shares_the_next_one(tmp_path: Path) -> None:
         assert disk.batches == [1, 40]
         await member.stop()
 
-    asyncio.run(run())
+    uvloop.run(run())
 
 
 def test_a_snapshot_without_space_leaves_nothing_behind(tmp_path: Path) -> None:
@@ -228,7 +229,7 @@ def test_a_snapshot_without_space_leaves_nothing_behind(tmp_path: Path) -> None:
         await node.apply(b"goes on", soon())
         await member.stop()
 
-    asyncio.run(run())
+    uvloop.run(run())
 
 
 def test_a_snapshot_whose_directory_cannot_be_made(tmp_path: Path) -> None:

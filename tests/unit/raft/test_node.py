@@ -60,7 +60,7 @@ def test_a_lone_server_leads_immediately_and_keeps_its_state(tmp_path: Path) -> 
         assert len(again.fsm.commands) == 101
         await again.stop()
 
-    asyncio.run(run())
+    uvloop.run(run())
 
 
 def test_leadership_is_confirmed_once_for_all_who_ask_at_the_same_time(
@@ -82,7 +82,7 @@ def test_leadership_is_confirmed_once_for_all_who_ask_at_the_same_time(
             await member.stop()
 
     monkeypatch.setattr(Requests, "verify", counted)
-    asyncio.run(run())
+    uvloop.run(run())
     assert rounds == [20, 1]
 
 
@@ -118,7 +118,7 @@ def test_three_elect_replicate_lose_one_and_catch_up_by_snapshot(tmp_path: Path)
         for member in rest:
             await member.stop()
 
-    asyncio.run(run())
+    uvloop.run(run())
 
 
 def test_members_change_and_leadership_moves(tmp_path: Path) -> None:
@@ -142,7 +142,7 @@ def test_members_change_and_leadership_moves(tmp_path: Path) -> None:
         for member in members:
             await member.stop()
 
-    asyncio.run(run())
+    uvloop.run(run())
 
 
 def test_the_death_of_a_leader_is_noticed_by_its_closed_door(tmp_path: Path) -> None:
@@ -163,7 +163,7 @@ def test_the_death_of_a_leader_is_noticed_by_its_closed_door(tmp_path: Path) -> 
         for member in others:
             await member.stop()
 
-    asyncio.run(run())
+    uvloop.run(run())
 
 
 def test_proposals_of_several_loop_iterations_are_replicated_together(tmp_path: Path) -> None:
@@ -188,7 +188,7 @@ def test_proposals_of_several_loop_iterations_are_replicated_together(tmp_path: 
         assert gauges["consul.raft.leader.dispatchNumLogs"] == 10
         await member.stop()
 
-    asyncio.run(run())
+    uvloop.run(run())
 
 
 def test_a_leader_without_quorum_gives_up(tmp_path: Path) -> None:
@@ -205,7 +205,7 @@ def test_a_leader_without_quorum_gives_up(tmp_path: Path) -> None:
         assert leader.leading == [True, False]
         await leader.stop()
 
-    asyncio.run(run())
+    uvloop.run(run())
 
 
 def test_a_server_that_keeps_nothing() -> None:
@@ -223,7 +223,7 @@ def test_a_server_that_keeps_nothing() -> None:
         await node.aclose()
         assert not snapshots.path.exists()
 
-    asyncio.run(run())
+    uvloop.run(run())
 
 
 def test_a_state_machine_that_fails_halts_the_server(tmp_path: Path) -> None:
@@ -238,7 +238,7 @@ def test_a_state_machine_that_fails_halts_the_server(tmp_path: Path) -> None:
             await member.node.apply(b"x", soon())
         await member.stop()
 
-    asyncio.run(run())
+    uvloop.run(run())
 
 
 def test_a_timer_that_is_due_already_is_armed_twice_under_uvloop() -> None:
@@ -300,7 +300,7 @@ def test_a_snapshot_from_outside_replaces_the_state_of_all(tmp_path: Path) -> No
         for member in again:
             await member.stop()
 
-    asyncio.run(run())
+    uvloop.run(run())
 
 
 def test_a_snapshot_that_the_state_machine_refuses_changes_nothing(tmp_path: Path) -> None:
@@ -335,7 +335,7 @@ def test_a_snapshot_that_the_state_machine_refuses_changes_nothing(tmp_path: Pat
             assert (snapshot.meta.index, snapshot.size) == (node.applied_index, len(reader.read()))
         await node.aclose()
 
-    asyncio.run(run())
+    uvloop.run(run())
 
 
 def test_a_heartbeat_is_waited_for_no_longer_than_an_election(tmp_path: Path) -> None:
@@ -346,7 +346,7 @@ def test_a_heartbeat_is_waited_for_no_longer_than_an_election(tmp_path: Path) ->
         assert timeout(RequestVoteRequest(1, b"a:1", 0, 0)) is None
         await member.stop()
 
-    asyncio.run(run())
+    uvloop.run(run())
 
 
 def test_a_store_without_a_disk_has_a_directory_only_from_its_first_snapshot() -> None:
