@@ -153,6 +153,9 @@ def test_a_peering_keeps_new_servers_out_and_survives_in_a_voter(agents: Agents)
     for agent, rewritten in ((alone, servers), (peer, f"{servers}|api-gateway")):
         lost = records_in(states[0][1]) - records_in(state_in(until(partial(saved, agent)))[1])
         assert [row for row in lost if not re.search(rewritten, row)] == []
+    # Consul keeps its former roots in its cache if the restored ones have the same index.
+    peer.stop()
+    ready(peer.start())
     assert until(lambda: peer.get("/v1/agent/connect/ca/leaf/web"))
     assert peer.get("/v1/config/tcp-route/r")["Parents"][0]["Name"] == "edge"
     for index, state in states:
