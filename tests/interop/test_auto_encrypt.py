@@ -147,7 +147,9 @@ def test_a_client_that_waits_for_its_certificate_can_be_stopped(
     assert client.stop(number) == 0
 
 
-def test_https_with_an_automatic_certificate_can_demand_one_of_its_callers(agents: Agents) -> None:
+def test_https_with_an_automatic_certificate_can_require_client_certificates(
+    agents: Agents,
+) -> None:
     server, ca_file = _server(agents, OURS)
     _may_be(server, "c0")
     client = agents.client(

@@ -126,8 +126,8 @@ def save(path: Path, keys: Sequence[bytes], encrypt: bytes | None = None) -> Non
 
     Raises `KeyringFileError`.
     """
-    # The digest marks `encrypt` as old. So that a crash between the writes is harmless, it is written before
-    # the file loses that key, and after the file gains it.
+    # The digest marks `encrypt` as old. It is written before the file loses that key, and after the file
+    # gains it. A crash between the two writes then neither restores a removed key nor loses a new one.
     if encrypt is not None and encrypt not in keys:
         _write(_digest_file(path), _digest(encrypt))
     _write(path, json.dumps([b64encode(key).decode() for key in keys], indent=2))

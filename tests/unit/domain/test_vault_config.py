@@ -13,7 +13,7 @@ SECRET = "hvs.s3cret"
 VALID = {
     "Address": "https://vault.example.com:8200/",
     "Token": SECRET,
-    "RootPKIPath": "/root/",
+    "RootPKIPath": "/connect-root/",
     "IntermediatePKIPath": "dc1",
 }
 
@@ -27,7 +27,7 @@ def test_blocks_of_hcl_and_strings_from_consul_are_understood() -> None:
     config = parse_vault(VALID | {"Token": "", "auth_method": method, "namespace": "team"})
     assert config.access.address == "https://vault.example.com:8200"
     assert config.access.approle_params == (("role_id", "r"), ("secret_id", SECRET))
-    assert config.root == Mount(path="root", namespace="team")
+    assert config.root == Mount(path="connect-root", namespace="team")
     assert SECRET not in repr(config)
 
 
@@ -36,7 +36,7 @@ def test_blocks_of_hcl_and_strings_from_consul_are_understood() -> None:
     [
         ({"RootPKIPath": ""}, "set RootPKIPath"),
         ({"IntermediatePKIPath": ""}, "set an IntermediatePKIPath"),
-        ({"IntermediatePKIPath": "root"}, "differs from RootPKIPath"),
+        ({"IntermediatePKIPath": "connect-root"}, "differs from RootPKIPath"),
         ({"IntermediatePKIPath": "dc1/../sys"}, "IntermediatePKIPath must be a path"),
         ({"RootPKIPath": "root?list=true"}, "RootPKIPath must be a path"),
         ({"Namespace": "a\r\nX-Vault-Token: b"}, "Namespace must be a path"),

@@ -87,7 +87,7 @@ def test_a_config_entry_is_soon_evaluated_where_thousands_of_services_are_behind
         write({"Kind": "service-splitter", "Name": f"s{number}", "Splits": splits})
     routes = [{"Destination": {"Service": f"s{number}"}} for number in range(20)]
     router = {"Kind": "service-router", "Name": "main", "Routes": routes}
-    assert_brief(lambda: write(router), 0.3)  # it takes 0.08 s, and twice that beside other tests
+    assert_brief(lambda: write(router), 0.3)  # it takes 0.08 s, and longer beside other tests
 
 
 def test_a_config_entry_is_soon_evaluated_where_a_long_row_of_redirects_is_behind_it() -> None:
@@ -127,7 +127,7 @@ def test_a_command_with_text_that_is_not_utf8_is_soon_applied() -> None:
             assert fsm.apply(1, command) is True
             return time.thread_time() - began
 
-        assert_brief(writing, 0.3)  # it takes 0.08 s, and twice that beside other tests
+        assert_brief(writing, 0.3)  # it takes 0.08 s, and longer beside other tests
 
 
 def test_config_entries_that_have_nothing_to_do_with_a_change_are_not_looked_at(

@@ -119,7 +119,8 @@ class AnswerCache:
         if self._version[0] is None and not views:
             return
         has_serial = reply.authority or reply.question.qtype == dns.SOA
-        has_alias = len(views) > 1  # the instances behind it are a random choice without a pool
+        # An answer with an alias contains a random choice of instances, which must not be kept for long.
+        has_alias = len(views) > 1
         expires_at = int(self._clock()) + 1 if has_serial or has_alias else math.inf
         key = question_key(request), tcp
         came_before = self._forget(key)

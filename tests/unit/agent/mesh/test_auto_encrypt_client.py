@@ -145,7 +145,7 @@ def test_it_is_renewed_and_got_anew_once_it_expired(monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.parametrize(("days_ago", "is_replaced"), [(0, False), (10, True)])
-def test_only_an_expired_certificate_is_replaced_by_a_call_without_one(
+def test_only_an_expired_certificate_is_replaced_while_renewals_fail(
     days_ago: int, is_replaced: bool
 ) -> None:
     async def test() -> None:
