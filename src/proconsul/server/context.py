@@ -104,7 +104,7 @@ class ServerContext:
         """`call_datacenter(method, datacenter, request)` asks a server of that datacenter."""
         self.spawn = scope.spawn
         """`spawn(name, coroutine)` starts a task that is cancelled when the server stops."""
-        self._raft, self._readiness = raft, readiness
+        self._raft, self._readiness, self._scope = raft, readiness, scope
         self._servers_for = servers_for
         self._clock = asyncio.get_running_loop().time
         self._in_flight = WritesInFlight(self.barrier)
@@ -117,6 +117,11 @@ class ServerContext:
     def is_leader(self) -> bool:
         """True if this server leads, as far as it knows."""
         return self._raft.is_leader
+
+    @property
+    def is_stopping(self) -> bool:
+        """True once the server has begun to stop its tasks. `spawn` raises `RuntimeError` from then on."""
+        return self._scope.closed
 
     def write_slot(self, size: int) -> AbstractAsyncContextManager[None]:
         """Limits the large writes in flight. A value is copied about ten times on its way into the state."""

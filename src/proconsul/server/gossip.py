@@ -85,7 +85,7 @@ class ServerGossip:
                 own=own,
             )
         self._lan_changed = asyncio.Event()
-        self._spawn = context.spawn
+        self._context = context
 
     # -- life ------------------------------------------------------------------------------
 
@@ -127,6 +127,8 @@ class ServerGossip:
     # -- events ----------------------------------------------------------------------------
 
     def _lan_event(self, event: PoolEvent) -> None:
+        if self._context.is_stopping:
+            return  # the pools stop after the tasks, and handlers could start no new ones
         if isinstance(event, MemberEvent):
             self._route(AREA_LAN, self._lan_index, event)
             if any(map(server_of, event.members)):  # clients may join in thousands
@@ -134,6 +136,8 @@ class ServerGossip:
         self._on_event(False, event)
 
     def _wan_event(self, event: PoolEvent) -> None:
+        if self._context.is_stopping:
+            return
         if isinstance(event, MemberEvent):
             self._route(AREA_WAN, self.wan_index, event)
         self._on_event(True, event)
@@ -150,7 +154,7 @@ class ServerGossip:
                     if area == AREA_LAN:
                         self._connections.moved(server.destination)
                         if build := build_beside(server):
-                            _ = self._spawn("build", self._announce(build))
+                            _ = self._context.spawn("build", self._announce(build))
                         if not may_vote(server):
                             log.error("%s", explain_no_vote(server))
                     log.info("Adding %s server: server=%s", area.upper(), member.name)

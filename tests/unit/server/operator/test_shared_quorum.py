@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
@@ -26,10 +27,10 @@ from proconsul.util.errors import ProconsulError
 
 
 @asynccontextmanager
-async def two_voters() -> AsyncIterator[tuple[Server, Server]]:
+async def two_voters(data_dir: Path) -> AsyncIterator[tuple[Server, Server]]:
     settings = replace(DEFAULT_AUTOPILOT, server_stabilization_time_ns=0)
     leader = Server(server_config("s1", bootstrap=True, autopilot=settings), Metrics())
-    other = Server(server_config("s2"), Metrics())
+    other = Server(server_config("s2", data_dir), Metrics())
     async with running(leader, other):
         await until(lambda: len(voters(leader.raft.configuration()[0])) == 2)
         yield leader, other
@@ -45,13 +46,13 @@ def change(op: str, kind: str) -> ConfigEntryRequest:
 
 
 def test_consul_in_the_place_of_our_voter_is_admitted_again_and_leads_while_services_are_exported(
-    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(admission, "CHECK_S", 0.1)
     monkeypatch.setattr(autopilot, "HEALTH_S", 0.2)
 
     async def run() -> None:
-        async with two_voters() as (leader, other):
+        async with two_voters(tmp_path) as (leader, other):
             mesh = from_map({"Kind": "mesh", "ValidateClusters": True})
             await leader.call(methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest("", "dc1", mesh))
             await become_consul(other)
