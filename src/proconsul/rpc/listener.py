@@ -318,7 +318,12 @@ class RpcListener:
             if connection.tcp.write_buffer_size:  # waiting for this peer would keep all others out
                 raise StreamError("the peer does not read")
             await connection.tcp.move_to(self._home)
-        await self._home.run(serve())
+        try:
+            await self._home.run(serve())
+        except asyncio.CancelledError:
+            self._home.post(stream.abort)  # `serve` may not have begun
+            await self._home.run(stream.aclose())
+            raise
 
     async def _multiplex(self, client: str, stream: PushStream) -> None:
         # The session handles bytes that are already there as soon as it begins.

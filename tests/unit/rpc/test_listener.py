@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import threading
 import time
 from functools import partial
 from pathlib import Path
@@ -12,7 +13,7 @@ import pytest
 from rpc_support import NativeDialer, Service, contexts, run, soon
 
 from proconsul.net.stream import PushStream, StreamError
-from proconsul.net.tcp import connect
+from proconsul.net.tcp import TcpStream, connect
 from proconsul.net.tls import client_handshake
 from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.net.tls_errors import TlsClientCertificateError
@@ -22,6 +23,7 @@ from proconsul.rpc.direct_dialer import DirectDialer
 from proconsul.rpc.limits import GATEWAY_FACTOR, ConnectionLimiter
 from proconsul.rpc.listener import RpcListener
 from proconsul.rpc.yamux.session import YamuxSession
+from proconsul.runtime.loops import EventLoop
 from proconsul.testing.certs import TestAuthority, costly_hello
 from proconsul.testing.durations import assert_brief
 from proconsul.testing.waiting import until
@@ -117,6 +119,37 @@ def test_type_bytes(authority: TestAuthority, purpose: Purpose, tag: bytes, wrap
             await stream.aclose()
 
     run(test)
+
+
+def test_a_moved_connection_is_closed_by_its_new_loop_if_its_handler_is_cancelled_before_it_begins(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    closed_on: list[threading.Thread] = []
+    move_to, aclose, is_cancelled = TcpStream.move_to, TcpStream.aclose, threading.Event()
+
+    async def move_and_cancel(stream: TcpStream, loop: EventLoop) -> None:
+        await move_to(stream, loop)
+        loop.post(is_cancelled.wait, 20)  # so that the start and the cancellation arrive together
+        task = asyncio.current_task()
+        assert task is not None
+        task.cancel()
+        asyncio.get_running_loop().call_later(0.05, is_cancelled.set)
+
+    async def record_close(stream: TcpStream) -> None:
+        closed_on.append(threading.current_thread())
+        await aclose(stream)
+
+    async def test() -> None:
+        async with Service().listening() as listener:
+            stream = await connect(listener.address, soon())
+            await stream.write(b"\x00")
+            await until(lambda: closed_on)
+            assert await is_closed(stream)
+
+    monkeypatch.setattr(TcpStream, "move_to", move_and_cancel)
+    monkeypatch.setattr(TcpStream, "aclose", record_close)
+    run(test)
+    assert closed_on[0] is threading.current_thread()
 
 
 @pytest.mark.parametrize("first", [2, 6, 7, 0x16, 0xFF])

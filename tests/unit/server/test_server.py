@@ -102,6 +102,28 @@ def test_a_command_too_large_for_the_log_is_refused(monkeypatch: pytest.MonkeyPa
     _run(test)
 
 
+def test_a_server_that_stops_ignores_members_that_change_meanwhile(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def test() -> None:
+        server = Server(server_config("s1"), Metrics())
+        close_port = server.port.aclose
+
+        async def close_port_late() -> None:
+            """The server's tasks have ended by now, and gossip stops next."""
+            tags = {key: tag for key, tag in server.lan.local().tags.items() if key != "proconsul"}
+            await server.lan.set_tags(tags | {"build": "1.16.4:abc"})
+            await asyncio.sleep(0.1)
+            await close_port()
+
+        monkeypatch.setattr(server.port, "aclose", close_port_late)
+        async with running(server):
+            await until(lambda: server.ready_for_consistent_reads)
+
+    _run(test)
+    assert not [record for record in caplog.records if record.exc_info]
+
+
 def test_a_port_in_use_names_the_setting() -> None:
     async def test() -> None:
         config = server_config("s1")
