@@ -60,6 +60,13 @@ class Progress(Struct):
         """True if the last request got no response, and the follower has not accepted an append yet."""
         return self.failures > 0 and not self.match and not self.refusals
 
+    def last_to_send(self, last_index: int) -> int:
+        """Returns the last entry that the follower may get from a log that ends at `last_index`.
+
+        A removed server gets nothing after its removal, so that it cannot catch up with a later snapshot.
+        """
+        return last_index if self.stop_at is None else min(last_index, self.stop_at)
+
     def restart(self, next_index: int) -> None:
         """Starts probing again from `next_index`."""
         self.epoch += 1

@@ -76,7 +76,7 @@ class Replication:
         wanted = {s.id: s for s in state.members.latest.servers if s.id != state.local_id}
         for server_id in [i for i in self.progress if i not in wanted]:
             leaving = self.progress.pop(server_id)
-            leaving.stop_at = last
+            leaving.stop_at, leaving.commit_at = last, None
             if not leaving.failures:
                 self._leaving.append(leaving)
         for server_id, server in wanted.items():
@@ -104,7 +104,7 @@ class Replication:
         """Plans to tell the followers that `count` more entries are committed."""
         state = self._state
         delay_s = state.config.commit_timeout_s * (BUSY_FACTOR if count >= BUSY_ENTRIES_MIN else 1)
-        for progress in self._everyone:
+        for progress in self.progress.values():
             if progress.commit_sent < state.commit_index and progress.commit_at is None:
                 progress.commit_at = now + delay_s
 
@@ -254,7 +254,7 @@ class Replication:
             if progress.flow is Flow.PROBE:
                 if progress.inflight:
                     return
-            elif progress.next > state.log.last_index and (
+            elif progress.next > progress.last_to_send(state.log.last_index) and (
                 progress.commit_at is None or now < progress.commit_at
             ):
                 return
@@ -265,12 +265,13 @@ class Replication:
         """Sends one AppendEntries from `next` on. Returns False if it started a snapshot instead."""
         state = self._state
         log, config = state.log, state.config
-        prev = min(progress.next, log.last_index + 1) - 1
+        last = progress.last_to_send(log.last_index)
+        prev = min(progress.next, last + 1) - 1
         # An unreachable server gets one entry, because reading a batch for each failed attempt is costly.
         count_max = 1 if progress.is_unreached else config.append_entries_max
         try:
             prev_term = log.term(prev)
-            entries = log.slice(prev + 1, log.last_index, count_max, config.append_bytes_max)
+            entries = log.slice(prev + 1, last, count_max, config.append_bytes_max)
         except Compacted:
             self._send_snapshot(progress)
             return False

@@ -196,3 +196,19 @@ def test_a_snapshot_from_outside_that_was_not_restored_counts_for_nothing() -> N
     index = raft.propose([(LogType.COMMAND, b"y")], 0.0)
     outputs(raft)
     assert raft.state.commit_index < index
+
+
+def test_a_removed_server_gets_no_entry_after_its_removal_and_so_needs_the_next_snapshot() -> None:
+    raft = leader()
+    raft.change(Change.REMOVE_SERVER, "c", "", 0, 0.0)
+    removal, to_removed = raft.state.log.last_index, []
+    for now in (0.0, 0.1, 0.2):  # c's responses are late
+        raft.propose([(LogType.COMMAND, b"x")], now)
+        raft.handle_timer(now)
+        found = outputs(raft)
+        respond(raft, found, "b")
+        to_removed += [send.request for send in sends(found) if send.server_id == "c"]
+    (request,) = to_removed
+    assert isinstance(request, AppendEntriesRequest)
+    assert [entry.index for entry in request.entries or ()] == [removal]
+    assert raft.state.commit_index == removal + 3
