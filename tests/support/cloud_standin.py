@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
@@ -50,8 +50,9 @@ class Api:
                 self.send_header("Content-Length", str(len(data)))
                 if status == 201:
                     self.send_header("X-Subject-Token", "t0k3n")
-                self.end_headers()
-                self.wfile.write(data)
+                with suppress(ConnectionError):  # some tests make the client give up
+                    self.end_headers()
+                    self.wfile.write(data)
 
             do_POST = do_PUT = do_GET
 
