@@ -136,7 +136,7 @@ MUTATIONS = [
     Mutation(
         "a log in conflict with a snapshot is kept at boot",
         log.Log, "discard_needed", "self.last_index < self.snapshot_index", "False",
-        ("crash", "isolate leader"), _ALL,
+        ("crash", "isolate leader"), _ALL, first_seed=81,
     ),
     Mutation(
         "entries of another history than a snapshot from outside are acknowledged",
