@@ -68,7 +68,7 @@ def client(name: str, **fields: object) -> ClientCore:
 
 @asynccontextmanager
 async def running(*cores: Server | ClientCore) -> AsyncIterator[None]:
-    """Starts all, joins them to the first, and closes them at the end."""
+    """Starts the agents, joins them to the first one, and closes them at the end."""
     configs = [core.config for core in cores if isinstance(core, Server)]
     founders = [config for config in configs if config.bootstrap or config.data_dir is None]
     assert len(founders) <= 1, "each server without a data directory begins a cluster of its own"

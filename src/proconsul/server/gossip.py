@@ -128,7 +128,7 @@ class ServerGossip:
 
     def _lan_event(self, event: PoolEvent) -> None:
         if self._context.is_stopping:
-            return  # the pools stop after the tasks, and handlers could start no new ones
+            return  # handlers start tasks, which a stopping server does not allow
         if isinstance(event, MemberEvent):
             self._route(AREA_LAN, self._lan_index, event)
             if any(map(server_of, event.members)):  # clients may join in thousands

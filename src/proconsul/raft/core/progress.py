@@ -63,7 +63,7 @@ class Progress(Struct):
     def last_to_send(self, last_index: int) -> int:
         """Returns the last entry that the follower may get from a log that ends at `last_index`.
 
-        A removed server gets nothing after its removal, so that it cannot catch up with a later snapshot.
+        A removed server gets no entries after its removal. Its log then ends before any later snapshot.
         """
         return last_index if self.stop_at is None else min(last_index, self.stop_at)
 

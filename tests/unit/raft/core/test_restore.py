@@ -202,7 +202,7 @@ def test_a_removed_server_gets_no_entry_after_its_removal_and_so_needs_the_next_
     raft = leader()
     raft.change(Change.REMOVE_SERVER, "c", "", 0, 0.0)
     removal, to_removed = raft.state.log.last_index, []
-    for now in (0.0, 0.1, 0.2):  # c's responses are late
+    for now in (0.0, 0.1, 0.2):  # the removed server does not respond
         raft.propose([(LogType.COMMAND, b"x")], now)
         raft.handle_timer(now)
         found = outputs(raft)
