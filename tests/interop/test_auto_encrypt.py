@@ -17,7 +17,7 @@ import pytest
 from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, ready, until
 from mesh_ca_support import new_key
 
-from proconsul.net.tls_config import load_pair
+from proconsul.net.trust import load_pair
 from proconsul.testing.certs import TestAuthority
 
 MASTER, AGENT = ("11111111-2222-3333-4444-55555555555" + digit for digit in "56")

@@ -16,7 +16,8 @@ from proconsul.agent.certificates import AGENT_METRIC, RENEW_FILES, Use
 from proconsul.agent.mesh.auto_encrypt import AutoEncrypt
 from proconsul.config.model import AgentConfig, ListenAddress, Tls
 from proconsul.config.tls import openssl_ciphers
-from proconsul.net.tls_config import VERSIONS, AutoTls, load_pair
+from proconsul.net import trust
+from proconsul.net.tls_config import VERSIONS, AutoTls
 from proconsul.util.errors import ConfigError
 
 log = logging.getLogger("proconsul.agent")
@@ -37,36 +38,17 @@ def https_context(tls: Tls, auto: AutoTls | None = None) -> ssl.SSLContext:
         raise ConfigError(
             "ports.https and ports.grpc_tls need cert_file and key_file: set both, or disable the port"
         )
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    auto = auto or AutoTls()
+    authorities = (*trust.read_authorities(tls.ca_file, tls.ca_path), *auto.ca_pems)
+    context = trust.server_context(authorities, verify=tls.verifies_incoming_https)
     context.minimum_version = VERSIONS[tls.min_version]
     if ciphers := openssl_ciphers(tls.cipher_suites):
         context.set_ciphers(ciphers)
-    verifies = tls.verifies_incoming_https
-    context.verify_mode = ssl.CERT_REQUIRED if verifies else ssl.CERT_NONE
-    try:
-        if tls.has_certificate:
-            context.load_cert_chain(tls.cert_file, tls.key_file)
-        if verifies and tls.has_ca:
-            context.load_verify_locations(tls.ca_file or None, tls.ca_path or None)
-    except (OSError, ssl.SSLError) as error:
-        raise ConfigError(
-            f"cert_file, key_file or ca_file cannot be used for HTTPS: {error}"
-        ) from error
-    if auto is not None:
-        _add_auto(context, tls, auto)
+    if tls.has_certificate:
+        trust.load_pair(context, *trust.read_pair(tls.cert_file, tls.key_file))
+    else:
+        trust.load_pair(context, auto.cert_pem, auto.key_pem)
     return context
-
-
-def _add_auto(context: ssl.SSLContext, tls: Tls, auto: AutoTls) -> None:
-    """Let HTTPS show AutoEncrypt's certificate, unless one is configured, and trust its CAs."""
-    if not tls.has_certificate:
-        load_pair(context, auto.cert_pem, auto.key_pem)
-    if tls.verifies_incoming_https:
-        for pem in auto.ca_pems:
-            try:
-                context.load_verify_locations(cadata=pem)
-            except ssl.SSLError as error:
-                raise ConfigError(f"a CA that the servers gave cannot be used: {error}") from error
 
 
 class SecurePorts:

@@ -226,26 +226,22 @@ class Client:
             connection.sock.connect(s.address)
             return connection
         connection = http.client.HTTPConnection(s.address)
+        context = self._tls_context() if s.scheme == "https" else None
         connection.connect()
-        if s.scheme == "https":
-            connection.sock = self._tls_context().wrap_socket(
-                connection.sock, server_hostname=s.tls_server_name or connection.host
-            )
+        if context is not None:
+            name = (s.tls_server_name or connection.host).removesuffix(".")
+            connection.sock = context.wrap_socket(connection.sock, server_hostname=name)
         return connection
 
     def _tls_context(self) -> ssl.SSLContext:
-        import ssl
+        from proconsul.net import trust
 
         s = self.settings
-        context = ssl.create_default_context(
-            cafile=s.ca_file or None, capath=None if s.ca_file else s.ca_path or None
-        )
-        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13 is stricter than Consul
-        if not s.verify:
-            context.check_hostname = False
-            context.verify_mode = ssl.CERT_NONE
+        authorities = trust.read_authorities(s.ca_file, s.ca_path, ("-ca-file", "-ca-path"))
+        context = trust.client_context(authorities or None, verify=s.verify)
         if s.client_cert:
-            context.load_cert_chain(s.client_cert, s.client_key or None)
+            files = s.client_cert, s.client_key or s.client_cert
+            trust.load_pair(context, *trust.read_pair(*files, ("-client-cert", "-client-key")))
         return context
 
     def _headers(self) -> dict[str, str]:

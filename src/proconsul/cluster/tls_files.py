@@ -68,7 +68,7 @@ def read_trust(data_dir: Path) -> Trust | None:
     trust = _read(data_dir / TRUST_FILE, Trust)
     if trust is None or not trust.roots:
         return None
-    bundle = (data_dir / defaults.AGENT_CA_FILE).read_text(encoding="ascii")
+    bundle = (data_dir / defaults.AGENT_CA_FILE).read_text(encoding="ascii", errors="replace")
     return trust if trust.roots[-1].certificate in bundle else None
 
 

@@ -21,7 +21,7 @@ from proconsul.domain.server_names import server_name
 from proconsul.federation.dialer import TlsConnect
 from proconsul.federation.locator import Gateway
 from proconsul.federation.status_causes import Cause, Failure, failure_of
-from proconsul.net import tcp
+from proconsul.net import tcp, trust
 from proconsul.net.stream import PeerInfo, PushStream
 from proconsul.rpc import methods
 from proconsul.rpc.connection import RpcClientStream
@@ -247,9 +247,7 @@ async def _clock_ahead_s(
 
 def _client_hello(name: str) -> bytes:
     outgoing = ssl.MemoryBIO()
-    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(
-        ssl.MemoryBIO(), outgoing, server_hostname=name
-    )
+    tls = trust.client_context(()).wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname=name)
     with suppress(ssl.SSLWantReadError):
         tls.do_handshake()
     return outgoing.read()

@@ -15,6 +15,7 @@ import threading
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
+from proconsul.net import trust
 from proconsul.runtime.loops import LoopThread
 from proconsul.runtime.workers import WorkerPool
 from proconsul.util.address import is_ip
@@ -71,7 +72,7 @@ async def converse(
 async def _connection(
     host: str, port: int, tls: ssl.SSLContext | None, server_name: str
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    name = (server_name or host) if tls else None
+    name = (server_name or host).removesuffix(".") if tls else None
     *others, last = await addresses_of(host)
     for address in others:
         try:
@@ -97,13 +98,7 @@ async def tls_context(skip_verify: bool, alpn: str = "") -> ssl.SSLContext:
 
 @functools.cache
 def _context(skip_verify: bool, alpn: str) -> ssl.SSLContext:
-    if skip_verify:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
-    else:
-        context = ssl.create_default_context()
-        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13 is stricter than Consul
+    context = trust.client_context(verify=not skip_verify)
     if alpn:
         context.set_alpn_protocols([alpn])
     return context

@@ -11,13 +11,11 @@ import ssl
 import threading
 from collections.abc import Callable
 from datetime import UTC, datetime
-from functools import partial
-from pathlib import Path
 from typing import ClassVar
 
 from msgspec.structs import replace
 
-from proconsul.runtime.memory_file import memory_file
+from proconsul.net import trust
 from proconsul.util import defaults
 from proconsul.util.errors import ConfigError
 from proconsul.util.section import Section
@@ -156,7 +154,7 @@ class TlsContexts:
     @property
     def agent_cas(self) -> list[str]:
         """The CAs of the agents' certificates in PEM. Raises `ConfigError`."""
-        return _authorities(self._configured)
+        return trust.read_authorities(self._configured.ca_file, self._configured.ca_path)
 
     def client(self, *, verify: bool = True, alpn: str | None = None) -> ssl.SSLContext:
         """Returns a context for dialling. `verify` requires a chain to our CA, but checks no names."""
@@ -202,9 +200,13 @@ def requested_name(connection: ssl.SSLObject) -> str | None:
 
 
 def _build(config: TlsConfig, protocol: int, *, verify: bool) -> ssl.SSLContext:
-    context = ssl.SSLContext(protocol)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_REQUIRED if verify else ssl.CERT_NONE
+    if verify and not config.ca_pems:
+        raise ConfigError("no CA certificate to verify peers with: set ca_file or ca_path")
+    if protocol == ssl.PROTOCOL_TLS_SERVER:
+        context = trust.server_context(config.ca_pems, verify=verify)
+        context.num_tickets = 0
+    else:
+        context = trust.client_context(config.ca_pems, verify=verify, check_name=False)
     try:
         context.minimum_version = VERSIONS[config.min_version]
     except KeyError:
@@ -217,49 +219,19 @@ def _build(config: TlsConfig, protocol: int, *, verify: bool) -> ssl.SSLContext:
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET | ssl.OP_NO_COMPRESSION
     # Only Python 3.11.2 (Debian 12) sets this option, with which a cut stream looks like a finished one
     context.options &= ~ssl.OP_IGNORE_UNEXPECTED_EOF
-    if protocol == ssl.PROTOCOL_TLS_SERVER:
-        context.num_tickets = 0
-    if verify:
-        _load_authorities(context, config)
     if config.has_certificate:
-        _load_certificate(context, config)
+        trust.load_pair(context, config.cert_pem, config.key_pem, _files(config))
     return context
-
-
-def _authorities(config: TlsConfig) -> list[str]:
-    """Returns the CAs in files, without those from AutoEncrypt."""
-    sources = [Path(config.ca_file)] if config.ca_file else []
-    if not config.ca_file and config.ca_path:
-        sources = sorted(path for path in Path(config.ca_path).iterdir() if path.is_file())
-    key = "ca_file" if config.ca_file else "ca_path"
-    return [_authority(path, key) for path in sources]
-
-
-def _authority(path: Path, key: str) -> str:
-    pem = _read(path, key)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    _load_or_explain(f"{key} {path}", partial(context.load_verify_locations, cadata=pem))
-    return pem
-
-
-def _load_authorities(context: ssl.SSLContext, config: TlsConfig) -> None:
-    if not config.ca_pems:
-        raise ConfigError("no CA certificate to verify peers with: set ca_file or ca_path")
-    for pem in config.ca_pems:
-        _load_or_explain("CA certificate", partial(context.load_verify_locations, cadata=pem))
 
 
 def _with_files(config: TlsConfig) -> TlsConfig:
     """Returns `config` with the content of its files, which all contexts use until the next reload."""
-    pems = (*config.ca_pems, *_authorities(config))
+    pems = (*config.ca_pems, *trust.read_authorities(config.ca_file, config.ca_path))
     config = replace(config, ca_pems=pems, ca_file="", ca_path="")
     if config.cert_pem or not config.has_certificate:
         return config
-    return replace(
-        config,
-        cert_pem=_read(Path(config.cert_file), "cert_file"),
-        key_pem=_read(Path(config.key_file), "key_file"),
-    )
+    chain, key = trust.read_pair(config.cert_file, config.key_file)
+    return replace(config, cert_pem=chain, key_pem=key)
 
 
 def _refuse_expired(config: TlsConfig, in_use: str) -> None:
@@ -288,44 +260,3 @@ def _files(config: TlsConfig) -> str:
     if not config.cert_file:
         return "certificate"
     return f"cert_file {config.cert_file}, key_file {config.key_file}"
-
-
-def _load_certificate(context: ssl.SSLContext, config: TlsConfig) -> None:
-    load_pair(context, config.cert_pem, config.key_pem, _files(config))
-
-
-def load_pair(
-    context: ssl.SSLContext, cert_pem: str, key_pem: str, what: str = "certificate"
-) -> None:
-    """Makes `context` use this certificate from now on. Raises `ConfigError`, which names `what`."""
-    # Python loads chains only from files, so these files are in memory. There are two, because a
-    # certificate's file may also contain a key, which must be ignored.
-    with memory_file(cert_pem.encode()) as cert, memory_file(key_pem.encode()) as key:
-        paths = (f"/proc/self/fd/{cert}", f"/proc/self/fd/{key}")
-        _load_or_explain(what, lambda: context.load_cert_chain(*paths))
-
-
-def _read(path: Path, key: str) -> str:
-    try:
-        return path.read_text(encoding="ascii", errors="replace")
-    except OSError as error:
-        raise ConfigError(f"{key}: cannot read {path}: {error.strerror}") from error
-
-
-_NO_PEM = "no complete PEM block was found. Is the file empty, or still being written?"
-_REASONS = {
-    "": _NO_PEM,  # a certificate that ends too early
-    "BAD_END_LINE": _NO_PEM,
-    "NO_START_LINE": _NO_PEM,
-    "Empty certificate data": _NO_PEM,
-    "KEY_VALUES_MISMATCH": "the key does not belong to the certificate",
-}
-"""The meaning of OpenSSL's and Python's errors for the operator who created the files."""
-
-
-def _load_or_explain(what: str, load: Callable[[], object]) -> None:
-    try:
-        load()
-    except (ssl.SSLError, ValueError) as error:
-        reason = (error.reason or "") if isinstance(error, ssl.SSLError) else str(error)
-        raise ConfigError(f"cannot use {what}: {_REASONS.get(reason, reason)}") from error

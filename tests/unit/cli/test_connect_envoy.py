@@ -18,6 +18,7 @@ from proconsul.cli.envoy import command as connect_envoy
 from proconsul.cli.envoy.bootstrap import envoy_argv, find_envoy
 from proconsul.cli.envoy.gateway_addresses import AddressFlag, parse_address
 from proconsul.cli.main import main
+from proconsul.testing.certs import TestAuthority
 from proconsul.util.errors import ProconsulError
 
 GATEWAY = {"Kind": "mesh-gateway", "ID": "gw-1", "Service": "gw", "Proxy": {"Config": {}}}
@@ -160,8 +161,7 @@ def test_gateway_that_is_registered_already(
 
 
 def test_grpc_address_forms(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
-    ca = tmp_path / "ca.pem"
-    ca.write_text("PEM")
+    ca = Path(TestAuthority(tmp_path).ca_file)
     base = ("-proxy-id=p", "-no-central-config")
     tls = bootstrap_of(
         capsys, *base, "-grpc-addr", "https://127.0.0.1:1", "-ca-file", str(ca),
@@ -171,7 +171,7 @@ def test_grpc_address_forms(capsys: pytest.CaptureFixture[str], tmp_path: Path) 
     context = cluster["transport_socket"]["typed_config"]
     assert context["sni"] == "client.dc1.consul"
     validation = context["common_tls_context"]["validation_context"]
-    assert validation["trusted_ca"] == {"inline_string": "PEM"}
+    assert validation["trusted_ca"] == {"inline_string": ca.read_text()}
     unix = bootstrap_of(capsys, *base, "-grpc-addr", "unix:///run/x.sock")
     assert '"path": "/run/x.sock"' in json.dumps(unix)
 
@@ -191,7 +191,7 @@ def test_grpc_address_forms(capsys: pytest.CaptureFixture[str], tmp_path: Path) 
         (["-prometheus-backend-port=x"], "is not a port"),
         (
             ["-proxy-id=p", "-no-central-config", "-grpc-addr=unix://s", "-grpc-ca-file=/dev/null"],
-            "is empty",
+            "Is the file empty",
         ),
         (["-nonsense"], "flag provided but not defined: -nonsense"),
         (["-bind-address", "x"], 'Missing "=" in argument: x'),
@@ -217,11 +217,11 @@ def test_mistakes(argv: list[str], message: str, capsys: pytest.CaptureFixture[s
 def test_a_unix_socket_has_tls_with_its_own_ca_or_with_https(
     flags: str, has_tls: bool, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
-    (tmp_path / "ca.pem").write_text("PEM")
+    ca = Path(TestAuthority(tmp_path).ca_file).rename(tmp_path / "ca.pem")
     base = ("-proxy-id=p", "-no-central-config", "-grpc-addr=unix://alloc/grpc.sock")
     bootstrap = bootstrap_of(capsys, *base, *flags.format(tmp_path).split())
     (cluster,) = bootstrap["static_resources"]["clusters"]
-    assert ("PEM" in str(cluster.get("transport_socket"))) == has_tls
+    assert (repr(ca.read_text()) in str(cluster.get("transport_socket"))) == has_tls
 
 
 def test_the_tags_of_consul_1_8_can_be_omitted(capsys: pytest.CaptureFixture[str]) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from proconsul.net.tls_config import load_pair
+from proconsul.net.trust import load_pair
 from proconsul.runtime.memory_file import memory_file
 from proconsul.testing.certs import TestAuthority
 

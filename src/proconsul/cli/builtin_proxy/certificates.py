@@ -10,8 +10,8 @@ from typing import Any
 
 from proconsul.domain import spiffe
 from proconsul.envoy.names import source_hint
+from proconsul.net import trust
 from proconsul.net.stream import PeerInfo, StreamError
-from proconsul.net.tls_config import load_pair
 
 log = logging.getLogger("proconsul.proxy")
 
@@ -22,8 +22,7 @@ class Certificates:
     def __init__(self) -> None:
         self.ready = asyncio.Event()
         self.trust_domain = ""
-        self.accepting = _context(ssl.PROTOCOL_TLS_SERVER)
-        self.calling = _context(ssl.PROTOCOL_TLS_CLIENT)
+        self.accepting, self.calling = _contexts([])
         self._roots_pem = ""
         self._leaf: Mapping[str, Any] = {}
 
@@ -45,10 +44,9 @@ class Certificates:
     def _renew(self) -> None:
         if not self._roots_pem or not self._leaf:
             return
-        accepting, calling = _context(ssl.PROTOCOL_TLS_SERVER), _context(ssl.PROTOCOL_TLS_CLIENT)
+        accepting, calling = _contexts([self._roots_pem])
         for context in (accepting, calling):
-            context.load_verify_locations(cadata=self._roots_pem)
-            load_pair(context, self._leaf["CertPEM"], self._leaf["PrivateKeyPEM"])
+            trust.load_pair(context, self._leaf["CertPEM"], self._leaf["PrivateKeyPEM"])
         accepting.num_tickets = 0  # a resumed session would not show an expired certificate
         # The hint selects a filter chain of Envoy. Go's servers refuse a list without a name they know.
         calling.set_alpn_protocols([source_hint(self._leaf["Service"]), "http/1.1"])
@@ -56,12 +54,12 @@ class Certificates:
         self.ready.set()
 
 
-def _context(side: int) -> ssl.SSLContext:
-    context = ssl.SSLContext(side)
-    context.check_hostname = False  # services are identified by a URI
-    context.verify_mode = ssl.CERT_REQUIRED
-    context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
-    return context
+def _contexts(roots: list[str]) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+    accepting = trust.server_context(roots, verify=True)
+    calling = trust.client_context(roots, check_name=False)  # services are identified by a URI
+    for context in (accepting, calling):
+        context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
+    return accepting, calling
 
 
 def service_of(peer: PeerInfo) -> spiffe.SpiffeServiceId:

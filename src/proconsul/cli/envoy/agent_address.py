@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import os
 import sys
-from pathlib import Path
 
 from proconsul.cli.client import ApiError, Client
 from proconsul.cli.envoy.bootstrap import AgentAddress, resolved
-from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Flag, Parsed, string_flag
+from proconsul.net import trust
 from proconsul.util.defaults import GRPC_PORT
 
 
@@ -87,32 +86,14 @@ def _ports(agent: Client) -> dict[str, int]:
 
 def read_agent_authorities(flags: Parsed, agent: Client) -> str:
     """Returns the CAs, as PEM text, that verify the agent's certificate. It warns if there are none."""
-    pem = read_authorities(flags["grpc-ca-file"], flags["grpc-ca-path"])
-    pem = pem or read_authorities(agent.settings.ca_file, agent.settings.ca_path)
-    if not pem:
+    bundles = trust.read_authorities(
+        flags["grpc-ca-file"], flags["grpc-ca-path"], ("-grpc-ca-file", "-grpc-ca-path")
+    ) or trust.read_authorities(
+        agent.settings.ca_file, agent.settings.ca_path, ("-ca-file", "-ca-path")
+    )
+    if not bundles:
         sys.stderr.write(
             "==> Envoy will send its token without verifying the agent's certificate: give the"
             " agent's CA by -ca-file or CONSUL_CACERT\n"
         )
-    return pem
-
-
-def read_authorities(file: str, directory: str) -> str:
-    """Returns the PEM text of the file, or else of the directory, or "" if neither is given.
-
-    Raises `CommandError` if it is empty, because Envoy would then trust every certificate.
-    """
-    if not (file or directory):
-        return ""
-    with error_prefix(f"cannot read {directory}", OSError):
-        paths = [Path(file)] if file else sorted(filter(Path.is_file, Path(directory).iterdir()))
-    pem = "\n".join(read_text(str(path)) for path in paths)
-    if not pem.strip():
-        raise CommandError(f"{file or directory} is empty: put the CA's certificate there")
-    return pem
-
-
-def read_text(path: str) -> str:
-    """Returns a file's content. Raises `CommandError` with its name."""
-    with error_prefix(f"cannot read {path}", OSError, UnicodeDecodeError):
-        return Path(path).read_text(encoding="utf-8")
+    return "".join(bundles)

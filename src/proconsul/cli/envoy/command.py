@@ -16,7 +16,6 @@ from proconsul.cli.envoy.agent_address import (
     find_grpc_address,
     grpc_flags,
     read_agent_authorities,
-    read_text,
 )
 from proconsul.cli.envoy.bootstrap import (
     ADMIN_ACCESS_LOG,
@@ -46,6 +45,7 @@ from proconsul.cli.proxy_lookup import (
 from proconsul.cli.startup_retry import WAIT_FLAG, StartupRetry
 from proconsul.config.goflags import Flag, Parsed, bool_flag, int_flag, string_flag
 from proconsul.envoy.settings import Settings
+from proconsul.net import trust
 from proconsul.util import unsupported
 from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
@@ -279,8 +279,8 @@ class _Envoy:
         agent = find_grpc_address(self._flags, self._agent)
         certificate = None
         if agent.tls and access.client_cert:
-            key = read_text(access.client_key or access.client_cert)
-            certificate = (read_text(access.client_cert), key)
+            files = access.client_cert, access.client_key or access.client_cert
+            certificate = trust.read_pair(*files, ("-client-cert", "-client-key"))
         return Bootstrap(
             proxy_id=self._proxy_id,
             cluster=destination or self._service or self._proxy_id,

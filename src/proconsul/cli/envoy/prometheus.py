@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from proconsul.cli.envoy.agent_address import read_authorities
 from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Parsed, string_flag
+from proconsul.net.trust import read_authorities
 
 PROMETHEUS_FLAGS = (
     string_flag(
@@ -57,7 +57,10 @@ def _transport_socket(flags: Parsed) -> Mapping[str, Any] | None:
             "Must provide a CA (-prometheus-ca-file or -prometheus-ca-path) as well as"
             " -prometheus-cert-file and -prometheus-key-file to enable TLS for prometheus metrics"
         )
-    trusted = {"filename": file} if file else {"inline_string": read_authorities("", directory)}
+    trusted = {"filename": file}
+    if not file:
+        bundles = read_authorities("", directory, ("", "-prometheus-ca-path"))
+        trusted = {"inline_string": "".join(bundles)}
     pair = {"certificate_chain": {"filename": certificate}, "private_key": {"filename": key}}
     context = {
         "@type": "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext",

@@ -10,6 +10,7 @@ import ssl
 from enum import Enum, auto
 from typing import NamedTuple
 
+from proconsul.net import trust
 from proconsul.net.buffer import StreamError
 from proconsul.net.tcp import ConnectError, connect
 from proconsul.net.tls import client_handshake
@@ -22,6 +23,7 @@ from proconsul.net.tls_errors import (
 )
 from proconsul.runtime.workers import compute
 from proconsul.util.address import Address
+from proconsul.util.errors import ConfigError
 
 HANDSHAKE_S = 2.5
 
@@ -75,8 +77,7 @@ async def shake_hands(request: Handshake) -> tuple[Reach, str]:
 
 
 def _context(roots: str) -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False  # a leaf has a SPIFFE ID instead
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in Envoy
-    context.load_verify_locations(cadata=roots)
-    return context
+    try:
+        return trust.client_context([roots], check_name=False)  # a leaf has a SPIFFE ID instead
+    except ConfigError as error:
+        raise ValueError(str(error)) from error

@@ -11,9 +11,10 @@ from urllib.parse import SplitResult, urljoin, urlsplit
 
 import msgspec
 
+from proconsul.net import trust
 from proconsul.net.outbound import converse, tls_context
 from proconsul.runtime.workers import load
-from proconsul.util.errors import ProconsulError
+from proconsul.util.errors import ConfigError, ProconsulError
 
 if TYPE_CHECKING:
     from proconsul.net.http.client import ClientResponse
@@ -37,13 +38,10 @@ def trusting(ca_pem: str) -> ssl.SSLContext | None:
     """Returns a context that trusts only these certificates, or None for "". Raises ValueError."""
     if not ca_pem:
         return None
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in Go, any certificate can be a root
     try:
-        context.load_verify_locations(cadata=ca_pem.encode("ascii", "ignore").decode())
-    except ssl.SSLError:
+        return trust.client_context([ca_pem])
+    except ConfigError:
         raise ValueError("it contains no certificate in PEM format") from None
-    return context
 
 
 def split_url(url: str, *, referrer: str = "") -> SplitResult:

@@ -12,8 +12,10 @@ from msgspec import Struct, field
 
 from proconsul.domain.base import prepared
 from proconsul.domain.vault_config import Mount, VaultAccess
+from proconsul.net import trust
 from proconsul.net.http.json_client import RemoteApiError, call_json
 from proconsul.server.ca.provider import CaError
+from proconsul.util.errors import ConfigError
 
 SECRET_FOLDERS = ("/run/secrets/vault", "/var/run/secrets/vault")
 _CREDENTIAL_CHARS_MAX = 4096
@@ -157,20 +159,12 @@ def _reason(body: bytes) -> str:
 
 
 def _tls_context(access: VaultAccess) -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    if access.skip_verify:
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     try:
-        if access.ca_file:
-            context.load_verify_locations(access.ca_file)
-        elif access.ca_path:
-            for file in filter(Path.is_file, Path(access.ca_path).iterdir()):
-                context.load_verify_locations(file)
-        else:
-            context.load_default_certs()
+        authorities = trust.read_authorities(access.ca_file, access.ca_path, ("CAFile", "CAPath"))
+        context = trust.client_context(authorities or None, verify=not access.skip_verify)
         if access.cert_file:
-            context.load_cert_chain(access.cert_file, access.key_file, password="")
-    except (OSError, ValueError) as error:
+            pair = trust.read_pair(access.cert_file, access.key_file, ("CertFile", "KeyFile"))
+            trust.load_pair(context, *pair)
+    except ConfigError as error:
         raise VaultError(f"cannot load CAFile, CAPath, CertFile or KeyFile: {error}") from None
     return context

@@ -7,7 +7,6 @@ import hashlib
 import os
 import re
 import shutil
-import ssl
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from typing import IO, Any
@@ -22,7 +21,9 @@ from proconsul.domain.scheduled_snapshots import (
     SnapshotSchedule,
     parse_name,
 )
+from proconsul.net import trust
 from proconsul.server.scheduled_snapshots.stores import StoreError, verify
+from proconsul.util.errors import ConfigError
 from proconsul.util.redact import HIDDEN, redact_credentials
 
 CONNECT_S, SILENCE_S, ATTEMPTS = 10, 30, 2
@@ -138,13 +139,14 @@ class S3Store:
 def _client(session: Any, settings: S3Settings) -> Any:
     endpoint = settings.s3_endpoint or os.environ.get("AWS_S3_ENDPOINT")
     ca_file = settings.s3_ca_file or session.get_config_variable("ca_bundle")
+    authorities = trust.read_authorities(ca_file, settings=("s3_ca_file or AWS_CA_BUNDLE", ""))
     return session.create_client(
         "s3",
         region_name=settings.s3_region or os.environ.get("AWS_REGION") or None,
         endpoint_url=(endpoint if "://" in endpoint else f"https://{endpoint}")
         if endpoint
         else None,
-        verify=ca_file or ssl.get_default_verify_paths().cafile or True,
+        verify=trust.authorities_file(authorities or trust.system_authorities()) or True,
         config=Config(
             connect_timeout=CONNECT_S,
             read_timeout=SILENCE_S,
@@ -174,7 +176,7 @@ def _diagnose(error: Exception) -> tuple[str, str]:
     reason = re.sub(r'(://[^/\s"]+)[^\s"]*', r"\1", str(error))  # the host is enough
     if "Credential" in type(error).__name__:
         return reason, _KEYS
-    if isinstance(error, exceptions.SSLError):
+    if isinstance(error, exceptions.SSLError | ConfigError):
         return (
             reason,
             "Check the endpoint, and name the store's CA in `s3_ca_file` or AWS_CA_BUNDLE",

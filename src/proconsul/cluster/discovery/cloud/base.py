@@ -14,6 +14,7 @@ from msgspec import Struct, field
 
 from proconsul.cluster.discovery.args import is_secret
 from proconsul.cluster.discovery.provider import DiscoveryError
+from proconsul.net import trust
 from proconsul.runtime.clients import BusyError
 from proconsul.runtime.workers import WorkerPool
 
@@ -81,7 +82,7 @@ class CloudProvider(Struct, frozen=True):
 
     def _look_up(self, args: Args) -> list[str]:
         try:
-            import libcloud  # noqa: F401 - only checks that it is installed
+            from libcloud import security
         except ImportError:
             raise DiscoveryError(
                 f"discover-{self.name}: apache-libcloud is not installed: install the extra "
@@ -91,6 +92,9 @@ class CloudProvider(Struct, frozen=True):
         secrets += [os.environ.get(key, "") for key in self.environment]
         try:
             endpoint = ApiEndpoint.of(args.get("endpoint", "") or self.endpoint)
+            if endpoint is None or endpoint.is_secure:
+                system = trust.authorities_file(trust.system_authorities())
+                security.CA_CERTS_PATH = system or security.CA_CERTS_PATH
             return self.look_up(args, endpoint, secrets)
         except DiscoveryError as error:
             text = str(error)
