@@ -109,10 +109,11 @@ def _port(own_id: str, known: Mapping[str, NodeService], ports: tuple[int, int])
 
 
 def _default_checks(service: NodeService, sidecar: NodeService) -> tuple[CheckType, ...]:
+    host = sidecar.address or sidecar.proxy.local_service_address or _LOCALHOST
     return (
         CheckType(
             name="Connect Sidecar Listening",
-            tcp=host_port((sidecar.proxy.local_service_address or _LOCALHOST, sidecar.port)),
+            tcp=host_port((host, sidecar.port)),
             interval_ns=LISTENING_INTERVAL_NS,
         ),
         CheckType(name=f"Connect Sidecar Aliasing {service.id}", alias_service=service.id),

@@ -48,7 +48,7 @@ def test_an_empty_one_stands_before_the_service_with_its_tags_and_meta() -> None
     assert (proxy.destination_service_name, proxy.destination_service_id) == ("web", "web1")
     assert (proxy.local_service_address, proxy.local_service_port) == ("127.0.0.1", 80)
     assert [(check.name, check.tcp, check.alias_service) for check in sidecar.checks] == [
-        ("Connect Sidecar Listening", "127.0.0.1:21000", ""),
+        ("Connect Sidecar Listening", "10.0.0.1:21000", ""),
         ("Connect Sidecar Aliasing web1", "", "web1"),
     ]
     assert sidecar.token == "t"
@@ -118,3 +118,20 @@ def test_numbers_of_a_registration_arrive() -> None:
     assert isinstance(
         (given.config or {})["connect_timeout_ms"], float
     )  # as Go decodes free-form data
+
+
+@pytest.mark.parametrize(
+    ("address", "given", "checked"),
+    [
+        ("", {}, "127.0.0.1"),
+        ("", {"Proxy": {"LocalServiceAddress": "10.0.0.3"}}, "10.0.0.3"),
+        ("10.0.0.1", {"Proxy": {"LocalServiceAddress": "10.0.0.3"}}, "10.0.0.1"),
+        ("10.0.0.1", {"Address": "2001:db8::2"}, "[2001:db8::2]"),
+    ],
+)
+def test_the_default_check_dials_the_address_of_the_sidecar(
+    address: str, given: dict[str, Any], checked: str
+) -> None:
+    """Consul #14433."""
+    _, sidecar = expanded(definition(given, address=address), {}, PORTS)
+    assert sidecar.checks[0].tcp == f"{checked}:21000"
