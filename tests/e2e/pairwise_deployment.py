@@ -17,10 +17,9 @@ from proconsul.testing.datacenters.mesh import Json
 from proconsul.testing.datacenters.spec import GRPC_PORT
 
 _numbers = itertools.count()
-# A subset also has to select the terminating gateway, which has no tags.
 _SUBSETS = {
-    "wanted": {"Filter": '"decoy" not in Service.Tags'},
-    "decoy": {"Filter": '"wanted" not in Service.Tags'},
+    "wanted": {"Filter": '"wanted" in Service.Tags'},
+    "decoy": {"Filter": '"decoy" in Service.Tags'},
 }
 FAULTY_ROUTES: tuple[Json, ...] = (
     {"Match": {"HTTP": {"PathRegex": "("}}},
@@ -196,7 +195,7 @@ class Deployment(ExitStack):
     def _query(self, case: Case, service: str) -> str:
         selection = {
             "Service": service,
-            "Tags": ["!decoy"] if case.feature == "subset" else [],
+            "Tags": [self._rng.choice(("wanted", "!decoy"))] if case.feature == "subset" else [],
             "Failover": {"Datacenters": [case.datacenter] if case.fails_over else []},
         }
         agent, name = self._federation.agents[case.decoy_datacenter], f"{service}-query"

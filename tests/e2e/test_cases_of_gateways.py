@@ -110,10 +110,10 @@ def test_case_ingress_gateway_tls(case: Case) -> None:
     answers_https("test.example.com", 9999)
 
 
-def _terminates(case: Case, cluster: str, instance: str, **definition: object) -> EnvoyAdmin:
+def _terminates(case: Case, cluster: str, instance: str) -> EnvoyAdmin:
     """Checks that s1 reaches an instance of s2 through a terminating gateway. Returns the gateway."""
     case.configure("terminating-gateway", case.gateway_name, Services=[{"Name": case.s2}])
-    gateway = case.gateway("terminating", case.s2, Port=8443, **definition)
+    gateway = case.gateway("terminating", case.s2, Port=8443)
     s1 = case.service(case.s1, upstream(case.s2))
     case.are_up(s1)
     has_endpoints(gateway, cluster, 1)
@@ -133,12 +133,28 @@ def test_case_terminating_gateway_hostnames(case: Case) -> None:
     _terminates(case, f"{case.s2}.default.primary", "named")
 
 
+def test_a_terminating_gateway_rewrites_the_host_unless_that_is_disabled(case: Case) -> None:
+    """Consul #9042 and #20802."""
+
+    def host() -> object:
+        return assert_served_by(client, "named", Host="given")["headers"]["host"]
+
+    case.configure("proxy-defaults", "global", **HTTP)
+    case.external(case.s2, "named", address="localhost")
+    case.gateway("terminating", case.s2, Port=8443)
+    client = case.service(case.s1, upstream(case.s2)).upstreams[case.s2]
+    for is_disabled, expected in (False, "localhost"), (True, "given"):
+        link = {"Name": case.s2, "DisableAutoHostRewrite": is_disabled}
+        case.configure("terminating-gateway", case.gateway_name, Services=[link])
+        becomes(host, expected)
+
+
 def test_case_terminating_gateway_subsets(case: Case) -> None:
     case.configure("proxy-defaults", "global", **HTTP)
     case.configure("service-resolver", case.s2, DefaultSubset="v1", Subsets=VERSIONS)
     for version in VERSIONS:
         case.external(case.s2, version, Meta={"version": version})
-    gateway = _terminates(case, f"v1.{case.s2}.default.primary", "v1", Meta={"version": "v1"})
+    gateway = _terminates(case, f"v1.{case.s2}.default.primary", "v1")
     has_endpoints(gateway, f"v2.{case.s2}.default.primary", 1)
 
 

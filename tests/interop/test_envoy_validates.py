@@ -114,9 +114,11 @@ def test_sidecars_and_the_other_gateways_get_valid_resources(tmp_path: Path, pro
     reads = IntentionPermission("allow", IntentionHTTPPermission(path_prefix="/", methods=["GET"]))
     access = ServiceAccess({"a" * 200: True, "reader": (reads,)}, others=False)
     link = GatewayService(
-        service=ServiceName("db"), port=2, protocol=protocol, hosts=["db.example"], sni="db.example",
-        ca_file=files.certificate, cert_file=files.certificate, key_file=files.key,
-    )  # fmt: skip
+        service=ServiceName("db"), port=2, protocol=protocol, hosts=["db.example"]
+    )
+    linked = kinds.LinkedService(
+        "db", files.certificate, files.certificate, files.key, "db.example"
+    )
     upstreams = ((Bind("db", "::1", 2), upstream_of(protocol, through_gateways=True)),)
     exposed = (ExposePath(3, "/health", 81, "http2", parsed_from_check=True),)
     sidecar = SidecarSnapshot(
@@ -135,7 +137,12 @@ def test_sidecars_and_the_other_gateways_get_valid_resources(tmp_path: Path, pro
     entry = IngressGatewayConfigEntry(tls=GatewayTLSConfig(enabled=True), listeners=[listener])
     ingress = IngressGatewaySnapshot(trust, leaf, ("127.0.0.1",), entry, (link,), direct)
     external = ExternalService(
-        link, leaf, protocol, access, {"": (ClusterEndpoint("db.example", 1),), "v1": ()}
+        linked,
+        leaf,
+        protocol,
+        access,
+        {"": (ClusterEndpoint("db.example", 1),), "v1": ()},
+        rewrites_host=True,
     )
     terminating = TerminatingGatewaySnapshot(
         "dc1", trust, (bind,), (external,), is_dns_logical=True
@@ -158,7 +165,7 @@ def test_a_listener_whose_jwt_keys_are_missing_has_a_valid_fallback(tmp_path: Pa
     keys = JSONWebKeySet(local=LocalJWKS(filename=str(tmp_path / "missing.json")))
     provider = kinds.JWTProviderConfigEntry(name="login", json_web_key_set=keys).normalize()
     access = ServiceAccess({}, others=True, providers=(provider,))
-    external = ExternalService(GatewayService(), leaf, "http", access, {"": ()})
+    external = ExternalService(kinds.LinkedService(), leaf, "http", access, {"": ()})
     gateway = TerminatingGatewaySnapshot("dc1", trust, (bind,), (external,))
     sidecar = SidecarSnapshot(trust, leaf, bind, ClusterEndpoint("::1", 80), "http", access)
     options = ProxyOptions(headers_kb_max=96)

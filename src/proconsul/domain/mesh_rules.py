@@ -109,6 +109,15 @@ def is_terminating(node: CheckServiceNode) -> bool:
     return node.service.kind == TERMINATING_GATEWAY
 
 
+def proxy_filter(subset: kinds.ServiceResolverSubset) -> str:
+    """Returns the filter for the proxies that accept calls for a subset.
+
+    Every terminating gateway passes, because it applies the subset to the instances behind it. `or` has the
+    lowest precedence, so the subset's filter needs no parentheses.
+    """
+    return subset.filter and f'Service.Kind == "{TERMINATING_GATEWAY}" or {subset.filter}'
+
+
 def without_ignored_checks(selected: Iterable[CheckServiceNode]) -> list[CheckServiceNode]:
     """Removes the critical checks from the result of a prepared query. They are its `IgnoreCheckIDs`."""
     return [

@@ -60,6 +60,8 @@ class Inbound(Struct, frozen=True):
     idle_timeout_ms: int | None = None
     """How long an HTTP stream may be quiet. None and 0 leave the limit to the caller's route."""
     balancer: LoadBalancer | None = None
+    rewrites_host: bool = False
+    """True if the header `Host` becomes the name of the endpoint, in clusters that Envoy resolves by DNS."""
 
 
 class _Guard(Struct, frozen=True):
@@ -196,6 +198,8 @@ def _guarded_routes(inbound: Inbound, allowed: bytes) -> XdsResource:
     action = host.routes[0].route
     action.idle_timeout.CopyFrom(duration((inbound.idle_timeout_ms or 0) / 1000))
     balance_route(action, inbound.balancer)
+    if inbound.rewrites_host:
+        action.auto_host_rewrite.value = True
     guard = http_rbac_pb2.RBACPerRoute(rbac={"rules": RBAC.FromString(allowed)})
     host.typed_per_filter_config[RBAC_FILTER].CopyFrom(pack(guard))
     return routes_resource(inbound.cluster, [host])

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from itertools import product
 
 from proconsul.domain.config_entries.load_balancer import LoadBalancer
-from proconsul.domain.gateways import GatewayService
+from proconsul.domain.config_entries.terminating_gateway import LinkedService
 from proconsul.envoy import clusters, tls
 from proconsul.envoy.assembly import Assembly, Part
 from proconsul.envoy.balancing import balance_cluster
@@ -28,7 +28,7 @@ from proconsul.envoy.resources import RESOURCE_BYTES_MAX, ResourceSet, ResourceT
 class ExternalService:
     """A service behind the gateway."""
 
-    link: GatewayService
+    link: LinkedService
     leaf: tls.Leaf
     protocol: str
     access: ServiceAccess
@@ -36,6 +36,7 @@ class ExternalService:
     """The instances of each subset. The subset "" has all of them."""
     connect_timeout_s: float = clusters.CONNECT_TIMEOUT_S
     balancer: LoadBalancer | None = None
+    rewrites_host: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +78,7 @@ def terminating_gateway_resources(
                 connect_attempts=SERVICE_ATTEMPTS_MAX,
                 bytes_max=RESOURCE_BYTES_MAX // len(service.subsets),
                 balancer=service.balancer,
+                rewrites_host=service.rewrites_host,
             )
     chains = _add_inbounds(assembly, inbounds.values())
     assembly.add("the listener", _listeners, snapshot.binds, chains)

@@ -15,8 +15,8 @@ from envoy.config.core.v3 import base_pb2
 from envoy.extensions.transport_sockets.tls.v3 import common_pb2, secret_pb2, tls_pb2
 
 from proconsul.domain.config_entries.ingress_tls import GatewayTLSConfig
+from proconsul.domain.config_entries.terminating_gateway import LinkedService
 from proconsul.domain.config_entries.tls_options import CIPHER_SUITES, TLS_VERSIONS, TlsOptions
-from proconsul.domain.gateways import GatewayService
 from proconsul.envoy.assembly import Part
 from proconsul.envoy.resources import FROM_AGENT, XdsResource, pack, within_limit
 from proconsul.util.address import is_ip
@@ -101,7 +101,7 @@ def calling(
     return _socket(tls_pb2.UpstreamTlsContext(sni=sni), common, called)
 
 
-def calling_external(link: GatewayService, alpn: Sequence[str]) -> Any:
+def calling_external(link: LinkedService, alpn: Sequence[str]) -> Any:
     """Returns the transport socket towards a service outside of the mesh. Envoy reads the files."""
     context = tls_pb2.UpstreamTlsContext(sni=link.sni)
     common = context.common_tls_context

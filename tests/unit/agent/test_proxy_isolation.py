@@ -23,7 +23,7 @@ from proconsul.domain.config_entries.messages import ConfigEntryResponse
 from proconsul.domain.connect import CARoot, IndexedCARoots
 from proconsul.domain.discovery_chain.types import DiscoveryChainResponse
 from proconsul.domain.errors import AclNotFoundError, NoLeaderError
-from proconsul.domain.gateways import IndexedGatewayServices, services_behind
+from proconsul.domain.gateways import GatewayService, IndexedGatewayServices, services_behind
 from proconsul.domain.prepared_query import PreparedQueryExecuteResponse
 from proconsul.envoy.resources import CLUSTER, ENDPOINT, LISTENER, ResourceSet
 from proconsul.rpc import methods
@@ -295,5 +295,19 @@ def test_a_new_trust_domain_changes_no_listener_and_both_identities_are_accepted
         assert seen[-1].of_type(LISTENER) == before.of_type(LISTENER)
         for text in (name, "spiffe://t.consul/", f"spiffe://{domain}/"):
             assert text.encode() in seen[-1].of_type(CLUSTER)[DB_CLUSTER].body
+
+    run(test)
+
+
+def test_a_named_service_keeps_its_tls_when_the_wildcard_of_its_gateway_matches_it() -> None:
+    async def test(agent: Agent) -> None:
+        services = [{"Name": "*"}, {"Name": "db", "CAFile": "/db-ca.pem"}]
+        configure_gateway(agent, c.TERMINATING_GATEWAY, Services=services)
+        row = GatewayService(
+            service=c.ServiceName("db"), gateway_kind=c.TERMINATING_GATEWAY, from_wildcard=True
+        )
+        agent.servers.set(methods.CATALOG_GATEWAY_SERVICES, IndexedGatewayServices(services=[row]))
+        seen = await served(agent, replace(INGRESS, kind=c.TERMINATING_GATEWAY))
+        assert b"/db-ca.pem" in seen[-1].of_type(CLUSTER)[DB_CLUSTER].body
 
     run(test)

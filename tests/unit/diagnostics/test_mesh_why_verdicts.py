@@ -276,3 +276,16 @@ def test_envoys_types_are_not_loaded() -> None:
     module = "proconsul.diagnostics.explanation.collector"
     code = f"import sys, {module}; assert 'google.protobuf' not in sys.modules"
     subprocess.run([sys.executable, "-c", code], check=True)
+
+
+def test_a_subset_selects_the_instances_behind_a_terminating_gateway(mesh: TwoDatacenters) -> None:
+    """Consul #16499."""
+    mesh.dc1.sidecar("web", to_api())
+    mesh.dc1.register("exit", kind=catalog.TERMINATING_GATEWAY)
+    mesh.dc1.configure("terminating-gateway", "exit", Services=[{"Name": "api"}])
+    subsets = {"new": {"Filter": " Service.Meta.v == 2 and Service.Port == 80"}}
+    mesh.dc1.configure("service-resolver", "api", DefaultSubset="new", Subsets=subsets)
+    mesh.dc1.register("api", meta={"v": "1"})
+    assert mesh.outcome() == "fails at external-service: not-registered"
+    mesh.dc1.register("api", meta={"v": "2"})
+    assert mesh.outcome() == "works"

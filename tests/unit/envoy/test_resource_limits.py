@@ -10,7 +10,7 @@ import pytest
 from envoy.config.listener.v3.listener_pb2 import Listener
 from envoy.config.route.v3.route_pb2 import RouteConfiguration
 
-from proconsul.domain.gateways import GatewayService
+from proconsul.domain.config_entries.kinds import LinkedService
 from proconsul.domain.intention_permissions import IntentionHTTPPermission, IntentionPermission
 from proconsul.envoy import tls
 from proconsul.envoy.assembly import Assembly
@@ -89,7 +89,7 @@ def test_a_custom_listener_with_too_many_chains_is_left_out() -> None:
 
 def test_many_subsets_behind_a_gateway_have_one_chain_each() -> None:
     subsets = dict.fromkeys((f"v{number}" for number in range(300)), ())
-    service = ExternalService(GatewayService(), LEAF, "tcp", _allowing(20), subsets)
+    service = ExternalService(LinkedService(), LEAF, "tcp", _allowing(20), subsets)
     snapshot = TerminatingGatewaySnapshot("dc1", TRUST, (BIND,), (service,))
     resources = terminating_gateway_resources(snapshot, Assembly())
     assert [text.partition(" is left out")[0] for text in resources.problems] == [

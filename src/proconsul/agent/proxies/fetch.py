@@ -27,7 +27,12 @@ from proconsul.domain.errors import QUERY_NOT_FOUND
 from proconsul.domain.gateways import GatewayService
 from proconsul.domain.intention import MATCH_DESTINATION
 from proconsul.domain.intention_permissions import provider_names
-from proconsul.domain.mesh_rules import gateway_mode_of, is_terminating, without_ignored_checks
+from proconsul.domain.mesh_rules import (
+    gateway_mode_of,
+    is_terminating,
+    proxy_filter,
+    without_ignored_checks,
+)
 from proconsul.domain.options import DCSpecificRequest, ServiceDumpRequest, ServiceSpecificRequest
 from proconsul.domain.prepared_query import PreparedQueryExecuteRequest
 from proconsul.envoy.endpoints import ClusterEndpoint
@@ -191,6 +196,14 @@ async def ingress_entry(query: ProxyQuery, gateway: str) -> kinds.IngressGateway
     )
 
 
+async def link_settings(query: ProxyQuery, gateway: str) -> dict[str, kinds.LinkedService]:
+    """Returns the services in the entry of a terminating gateway, by their names in lower case."""
+    request = mesh_requests.ConfigEntryQuery(kind=kinds.TERMINATING_GATEWAY, name=gateway)
+    entry = (await query.next(methods.CONFIG_ENTRY_GET, request)).entry
+    services = entry.services if isinstance(entry, kinds.TerminatingGatewayConfigEntry) else None
+    return {go_lower(service.name): service for service in services or ()}
+
+
 async def linked_services(query: ProxyQuery, gateway: str, kind: str) -> list[GatewayService]:
     """Returns the services behind an ingress or terminating gateway.
 
@@ -225,7 +238,10 @@ async def instances(
     if subset.filter:
         query.make_optional()  # the servers may refuse it for ever
     request = ServiceSpecificRequest(
-        datacenter=datacenter, service_name=service, connect=connect, filter=subset.filter
+        datacenter=datacenter,
+        service_name=service,
+        connect=connect,
+        filter=proxy_filter(subset) if connect else subset.filter,
     )
     response = await query.next(methods.HEALTH_SERVICE_NODES, request)
     nodes = response.nodes or ()

@@ -17,6 +17,7 @@ from proconsul.domain.config_entries.kinds import ServiceResolverSubset
 from proconsul.domain.discovery_chain.graph import NO_RESOLVER
 from proconsul.domain.filters.cache import compile_filter
 from proconsul.domain.filters.filter import FilterError
+from proconsul.domain.mesh_rules import proxy_filter
 from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.mesh_gateway import (
     SERVICE_CONNECT_TIMEOUT_S,
@@ -104,7 +105,7 @@ def _subset(
     groups: Sequence[Group], subset: ServiceResolverSubset
 ) -> Steps[tuple[ClusterEndpoint, ...]]:
     try:
-        wanted = compile_filter(subset.filter, CheckServiceNode)
+        wanted = compile_filter(proxy_filter(subset), CheckServiceNode)
         rows = yield from wanted.select([row for group in groups for row in group.rows])
     except FilterError:  # the agents of its callers log the error
         return ()

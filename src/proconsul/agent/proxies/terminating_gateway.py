@@ -9,9 +9,13 @@ from proconsul.agent.proxies.environment import ProxyEnvironment
 from proconsul.agent.proxies.inputs import ProxyInputs
 from proconsul.domain.catalog import TERMINATING_GATEWAY, NodeService
 from proconsul.domain.config_entries.destination import destination_subset
-from proconsul.domain.config_entries.kinds import ServiceResolverConfigEntry, ServiceResolverSubset
+from proconsul.domain.config_entries.kinds import (
+    WILDCARD,
+    LinkedService,
+    ServiceResolverConfigEntry,
+    ServiceResolverSubset,
+)
 from proconsul.domain.discovery_chain.graph import NO_RESOLVER
-from proconsul.domain.gateways import GatewayService
 from proconsul.envoy.clusters import CONNECT_TIMEOUT_S
 from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.registrations import binds_of, is_dns_logical
@@ -27,7 +31,8 @@ def terminating_gateway_snapshot(
     """Returns None while the roots or the gateway's config entry are not known."""
     trust, resolvers = inputs.get(fetch.trust), inputs.get(fetch.resolvers) or {}
     links = inputs.get(fetch.linked_services, gateway.service, TERMINATING_GATEWAY)
-    if trust is None or links is None:
+    settings = inputs.get(fetch.link_settings, gateway.service)
+    if trust is None or links is None or settings is None:
         return None
     if (first := inputs.naming_domain(trust.domain)) != trust.domain:
         trust = replace(
@@ -35,9 +40,11 @@ def terminating_gateway_snapshot(
         )  # its connections may be open
     timeout_s = Settings(gateway.proxy.config).seconds("connect_timeout_ms") or CONNECT_TIMEOUT_S
     services = []
-    for link in links:
-        resolver = resolvers.get(go_lower(link.service.name), NO_RESOLVER)
-        if service := _service(link, resolver, timeout_s, agent, inputs):
+    for name in (link.service.name for link in links):
+        # The settings in `links` are incomplete, and may be those of `*` although the service is named.
+        link = settings.get(go_lower(name)) or settings.get(WILDCARD)
+        resolver = resolvers.get(go_lower(name), NO_RESOLVER)
+        if link and (service := _service(name, link, resolver, timeout_s, agent, inputs)):
             services.append(service)
         yield
     return TerminatingGatewaySnapshot(
@@ -46,14 +53,15 @@ def terminating_gateway_snapshot(
 
 
 def _service(
-    link: GatewayService,
+    name: str,
+    link: LinkedService,
     resolver: ServiceResolverConfigEntry,
     timeout_s: float,
     agent: ProxyEnvironment,
     inputs: ProxyInputs,
 ) -> ExternalService | None:
     """Returns None while the service has no certificate, or the gateway's token may not act for it."""
-    name, subsets = link.service.name, {}
+    subsets = {}
     leaf = inputs.get_section(f"the certificate of {name}", fetch.leaf, name, ())
     protocol = inputs.get_section(f"the protocol of {name}", fetch.protocol, name)
     access = inputs.get_section(f"the access to {name}", fetch.access, name, agent.default_allows)
@@ -74,5 +82,12 @@ def _service(
         return None
     timeout_s = resolver.connect_timeout_ns / 1e9 or timeout_s
     return ExternalService(
-        link, leaf, protocol, access, subsets, timeout_s, resolver.load_balancer or None
+        link,
+        leaf,
+        protocol,
+        access,
+        subsets,
+        timeout_s,
+        resolver.load_balancer or None,
+        rewrites_host=not (destination or link.disable_auto_host_rewrite),
     )

@@ -31,6 +31,7 @@ from proconsul.domain.mesh_rules import (
     gateway_mode_entries,
     gateway_mode_of,
     is_terminating,
+    proxy_filter,
     without_ignored_checks,
 )
 from proconsul.domain.prepared_query import PreparedQueryExecuteRequest
@@ -205,7 +206,7 @@ def _target_hops(facts: Facts, target: chains.DiscoveryTarget, query_result: Fac
                 measure(facts, target, connecting, ()), [intention_hop(facts, name, here, ())]
             )
     proxies = query_result or facts.instances(
-        name, there, connect=True, subset=target.subset.filter
+        name, there, connect=True, subset=proxy_filter(target.subset)
     )
     destination, healthy = destination_hop(facts, target, proxies)
     connecting += [destination, certificates_hop(facts, there)]

@@ -180,7 +180,8 @@ def external_hop(facts: Facts, target: DiscoveryTarget) -> Hop:
     if found.error:
         return found.unknown_hop(hop)
     if not (rows := found.response.nodes):
-        reason = f"The terminating gateway has no instance of {target.service} to call."
+        matching = subset.filter and f" with {shortened(subset.filter)}"
+        reason = f"The terminating gateway has no instance of {target.service}{matching} to call."
         return facts.absent(
             hop, "not-registered", reason, "Register one with PUT /v1/catalog/register."
         )

@@ -11,7 +11,7 @@ from proconsul.domain import catalog
 from proconsul.domain.base import GoStruct
 from proconsul.domain.discovery_chain.types import DiscoveryTarget
 from proconsul.domain.filters.cache import compile_filter
-from proconsul.domain.mesh_rules import first_gateways, health_of, is_terminating
+from proconsul.domain.mesh_rules import first_gateways, health_of, is_terminating, proxy_filter
 from proconsul.federation.locator import exposed
 from proconsul.server.queries.selection import Selector
 from proconsul.util.errors import ProconsulError
@@ -140,7 +140,8 @@ class Situation:
             return len(selector.without_failing_gateways(rows, behind) if is_terminated else rows)
         try:
             subset = compile_filter(target.subset.filter, catalog.CheckServiceNode)
-            rows = run_to_completion(subset.select(rows))
+            proxies = compile_filter(proxy_filter(target.subset), catalog.CheckServiceNode)
+            rows = run_to_completion(proxies.select(rows))
             behind = run_to_completion(subset.select(behind))
         except ProconsulError:  # Consul stores subsets without checking their filters
             return None

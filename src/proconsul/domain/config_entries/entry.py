@@ -22,7 +22,7 @@ from proconsul.domain.levels import Level
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote as quote
 
-E = TypeVar("E", bound="ConfigEntry")
+E = TypeVar("E", bound=GoStruct)
 
 WILDCARD = "*"
 DEFAULT_NAMESPACE = "default"

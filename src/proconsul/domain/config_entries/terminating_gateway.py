@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Annotated
+from typing import Annotated, Self
 
-from msgspec import field
+from msgspec import UNSET, field
+from msgspec.structs import replace
 from typing_extensions import override
 
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import GoStruct
-from proconsul.domain.config_entries.entry import ConfigEntry
-from proconsul.domain.fields import Tag
+from proconsul.domain.config_entries.entry import ConfigEntry, unset_if_empty
+from proconsul.domain.fields import Later, Tag
 from proconsul.domain.levels import Level
 from proconsul.util.goquote import go_quote as quote
 
@@ -28,6 +29,7 @@ class LinkedService(GoStruct, frozen=True, gc=False):
     cert_file: str = ""
     key_file: str = ""
     sni: str = ""
+    disable_auto_host_rewrite: Annotated[Later[bool], Tag.AFTER_CONSUL_1_16] = UNSET
 
 
 class TerminatingGatewayConfigEntry(ConfigEntry, frozen=True, gc=False):
@@ -37,6 +39,11 @@ class TerminatingGatewayConfigEntry(ConfigEntry, frozen=True, gc=False):
     LEVEL = Level.CONSUL_1_8
 
     services: Annotated[list[LinkedService] | None, Tag.KEEP_EMPTY] = None
+
+    @override
+    def normalize(self) -> Self:
+        services = self.services and list(map(unset_if_empty, self.services))
+        return replace(super().normalize(), services=services)
 
     @override
     def problems(self) -> Iterator[str]:

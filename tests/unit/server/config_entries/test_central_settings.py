@@ -12,12 +12,18 @@ from proconsul.domain.base import encode
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.json_view import json_view
 from proconsul.domain.later_use import unstorable
+from proconsul.domain.levels import Level
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.domain.validate import check_service
 from proconsul.rpc import methods
 from proconsul.util.errors import ProconsulError
 
-NAMES = {"service-defaults": "web", "proxy-defaults": "global", "mesh": "mesh"}
+NAMES = {
+    "service-defaults": "web",
+    "proxy-defaults": "global",
+    "mesh": "mesh",
+    "terminating-gateway": "exit",
+}
 MERGING = ServiceSpecificRequest(service_name="proxy", merge_central_config=True)
 
 
@@ -113,3 +119,13 @@ def test_the_most_specific_setting_wins(own_mode: str, mode: str) -> None:
         ({"protocol": "http", "connect_timeout_ms": 1}, mode),
         ({"protocol": "grpc", "connect_timeout_ms": 2}, "remote"),
     ]
+
+
+@pytest.mark.parametrize("is_disabled", [True, False])
+def test_only_a_disabled_host_rewrite_is_stored_and_is_refused_beside_consul(
+    is_disabled: bool,
+) -> None:
+    link = {"name": "db", "disable_auto_host_rewrite": is_disabled}
+    gateway = entry("terminating-gateway", Services=[link])
+    assert (b"DisableAutoHostRewrite" in encode(gateway)) == is_disabled
+    assert bool(unstorable(gateway, "dc1", Level.CONSUL_1_16)) == is_disabled
