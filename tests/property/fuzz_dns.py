@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 import dnslib
@@ -49,6 +50,7 @@ def _dns_server() -> Callable[[bytes], object]:
     class Nothing:
         metrics = Metrics()
         cache: Any = None
+        core = SimpleNamespace(views=None)
 
         def try_rpc(self, method: Method, _request: Any) -> Any:
             raise WireError(f"no {method}")

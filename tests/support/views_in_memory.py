@@ -50,6 +50,7 @@ class ClientInMemory:
         self.events: list[ViewEvent] = []
         core = ClientCore.__new__(ClientCore)  # without its sockets
         self.views = core.views = HealthViews("dc1", self._send, self._fetch, scope)
+        core.acl = server.tokens
         resolve, metrics = self.publisher.authorizer_of, server.metrics
         cache = Cache(
             core.rpc, scope, random.Random(0), metrics, CacheOptions(), resolve, self.views
@@ -57,7 +58,7 @@ class ClientInMemory:
         self.agent: Any = SimpleNamespace(
             metrics=metrics, rpc=core.rpc, try_rpc=core.try_rpc, cache=cache, counts_calls=bool,
             contact_if_unchanged=core.contact_if_unchanged, state_version=core.state_version,
-            access=SimpleNamespace(has_been_valid=bool),
+            access=SimpleNamespace(has_been_valid=bool), core=core,
         )  # fmt: skip
         self.http = copy.copy(server)
         """Its `ask` and `lookup` go to the client."""

@@ -24,6 +24,8 @@ from proconsul.domain.acl.requests import (
 from proconsul.domain.acl.types import ID_SECRET, ACLPolicy, ACLRole, ACLToken
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
+from proconsul.rpc.dialer import HopError
+from proconsul.rpc.errors import TransportError
 from proconsul.telemetry.metrics import Metrics
 from proconsul.util.defaults import ANONYMOUS_SECRET, QUERY_RETRY_S
 from proconsul.util.errors import ProconsulError
@@ -136,6 +138,8 @@ class RemoteRows:
         """Set when the first token after an expiry is cached."""
         self._index = 0
         """The index of the ACLs in the response for that token; 0 if the servers gave none."""
+        self._failed_at = -math.inf
+        """When the servers last failed to look up a token, unless they have responded since."""
 
     async def expire_at_change(self) -> None:
         """Waits until the ACLs may differ from the cached rows, as after a restore, and expires the rows."""
@@ -182,7 +186,7 @@ class RemoteRows:
             return known.value
         metrics.incr("consul.acl.token.cache_miss", 1)
         call = self._shared(("token", secret), lambda: self._fetch_token(secret, known))
-        if known is not None and self._settings.down_policy == "async-cache":
+        if known is not None and self._refreshes_in_background:
             until.limit(now())
             return known.value
         token: ACLToken | None = await _result(call)
@@ -198,7 +202,13 @@ class RemoteRows:
             allow_stale=True,
             min_query_index=min_index,
         )
-        return await self._env.call(methods.ACL_TOKEN_READ, request)
+        try:
+            response = await self._env.call(methods.ACL_TOKEN_READ, request)
+        except (HopError, TransportError, TimeoutError, errors.NoServersError):
+            self._failed_at = self._env.monotonic()
+            raise
+        self._failed_at = -math.inf
+        return response
 
     async def _fetch_token(
         self, secret: str, known: _CacheEntry[ACLToken] | None
@@ -256,7 +266,7 @@ class RemoteRows:
             (cache.noun, token.secret_id, *wanted),
             lambda: self._fetch_linked(cache, token.secret_id, wanted, old),
         )
-        if not missing and self._settings.down_policy == "async-cache":
+        if not missing and self._refreshes_in_background:
             until.limit(now)
             return found + _existing(old.values())
         until.limit(now + cache.ttl_s)
@@ -313,6 +323,12 @@ class RemoteRows:
     def _extends(self) -> bool:
         """Whether old responses count while nobody gives new ones."""
         return self._settings.down_policy in {"extend-cache", "async-cache"}
+
+    @property
+    def _refreshes_in_background(self) -> bool:
+        """During an outage, waiting for `rpc_hold_timeout` would only end in the old response."""
+        is_down = self._env.monotonic() - self._failed_at < self.tokens.ttl_s
+        return self._settings.down_policy == "async-cache" or (self._extends and is_down)
 
     def _note_disabled(self, error: Exception) -> None:
         if self._may_be_disabled and errors.ACL_DISABLED in str(error):

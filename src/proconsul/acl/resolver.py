@@ -138,6 +138,17 @@ class TokenResolver:
         """Returns True if `resolve` gave this authorizer because no server could check the token."""
         return authorizer is self._down
 
+    def outlasts_servers(self, secret: str) -> bool:
+        """Returns True if a token may still see its earlier results while no server can be asked.
+
+        It does not wait, but starts to look the token up, so that its expiry is known during an outage.
+        """
+        try:
+            authorizer = self.known(secret)
+        except errors.DomainError:
+            return False
+        return self.settings.down_policy != "deny" or authorizer not in (None, self._down)
+
     def peek(self, secret: str) -> tuple[bool, ACLToken | None]:
         """Returns whether this agent knows whose secret it is, and that token. It may no longer be valid."""
         is_final, token = self._source.token(secret)

@@ -40,7 +40,9 @@ async def serve_xds(
 
     settings = _settings(config, secure)
     async with TaskScope("proxies") as scope:
-        server = XdsServer(settings, _source(agent, config, scope).watch)
+        source = _source(agent, config, scope)
+        _ = scope.supervise("standby", source.run)
+        server = XdsServer(settings, source.watch)
         if audit is not None:
             from proconsul.app.audit import record_proxy
 

@@ -128,8 +128,9 @@ async def test_an_expired_token_loses_its_watches_and_cached_responses(client: C
     assert (await client.http.ask(CACHED, "app")).status == 403
 
 
-def dns_of(client: Client) -> DnsServer:
-    settings, clock = DnsSettings("dc1", "c1", (b"consul",)), asyncio.get_running_loop().time
+def dns_of(client: Client, **options: Any) -> DnsServer:
+    settings = DnsSettings("dc1", "c1", (b"consul",), **options)
+    clock = asyncio.get_running_loop().time
     no_recursor: Any = None
     rng = random.Random(1)
     return DnsServer(client.agent, settings, no_recursor, lambda: "app", rng, clock, clock)
@@ -260,3 +261,28 @@ async def test_a_server_that_has_not_caught_up_publishes_no_empty_list(client: C
     publisher = EventPublisher(client.server.context.store, client.server.tokens, lambda: False)
     with pytest.raises(NoLeaderError):
         await publisher.subscribe(WEB, "app")
+
+
+@scenario
+async def test_dns_answers_from_a_view_without_servers_until_max_stale(client: Client) -> None:
+    dns = dns_of(client, max_stale_ns=60 * 10**9)
+    question = bytes(dnslib.DNSRecord.question("web.service.consul").pack())
+    await addresses(dns, question)
+    client.is_silent = True
+    for _ in range(55):
+        await asyncio.sleep(1)
+        assert await addresses(dns, question) == ["10.0.0.1"]
+    assert not client.fetched
+    await asyncio.sleep(10)
+    assert not await addresses(dns, question)
+
+
+@scenario
+async def test_dns_stops_answering_when_its_token_expires_during_an_outage(client: Client) -> None:
+    dns, question = dns_of(client), bytes(dnslib.DNSRecord.question("web.service.consul").pack())
+    await addresses(dns, question)
+    client.is_silent = True
+    await asyncio.sleep(10)
+    client.set_token(raw_expiration_time=raw_bytes(encode_time(client.server.now_ns - 1)))
+    await asyncio.sleep(1)
+    assert not await addresses(dns, question)

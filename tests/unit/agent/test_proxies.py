@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import aclosing
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -17,7 +18,12 @@ from proconsul.domain.config_entries import kinds
 from proconsul.domain.config_entries.messages import IndexedConfigEntries
 from proconsul.domain.discovery_chain.graph import ChainError
 from proconsul.domain.discovery_chain.types import DiscoveryChainResponse
-from proconsul.domain.errors import AclNotFoundError, NoLeaderError, PermissionDeniedError
+from proconsul.domain.errors import (
+    AclNotFoundError,
+    NoLeaderError,
+    NoServersError,
+    PermissionDeniedError,
+)
 from proconsul.domain.gateways import GatewayService, IndexedGatewayServices
 from proconsul.domain.intention import IndexedIntentionMatches, Intention
 from proconsul.envoy.errors import ProxyDeniedError, UnknownProxyError
@@ -342,3 +348,65 @@ async def test_a_sidecar_denies_all_calls_without_an_extension_that_authorizes(
         agent.state.add_service(replace(SIDECAR, proxy=proxy), "")
         await settle()
         assert (seen[-1].by_type[LISTENER] != before) is is_denied
+
+
+async def start_envoy(agent: Agent, token: str = "Envoy's") -> ResourceSet:
+    """Returns the first configuration of the sidecar, and disconnects."""
+    async with asyncio.timeout(10), aclosing(agent.source.watch("p", token)) as watching:
+        return await anext(watching)
+
+
+async def stop_servers(agent: Agent) -> None:
+    await settle()
+    agent.servers.deleted_tokens.clear()
+    for name in list(agent.servers.answers):
+        agent.servers.set(name, NoServersError())
+    await asyncio.sleep(600)
+
+
+@with_agent
+async def test_an_envoy_that_restarts_without_servers_gets_the_newest_state(agent: Agent) -> None:
+    agent.state.add_service(SIDECAR)
+    await start_envoy(agent)
+    agent.servers.set("db.dc1", c.IndexedCheckServiceNodes(nodes=[WEB]))
+    await stop_servers(agent)
+    for _ in range(2):
+        (endpoints,) = (await start_envoy(agent)).of_type(ENDPOINT).values()
+        assert b"10.0.0.6" in endpoints.body
+    agent.authorizer = lambda: NOBODY
+    with pytest.raises(ProxyDeniedError):
+        await start_envoy(agent)
+
+
+@with_agent
+async def test_a_proxy_is_followed_from_its_registration_to_its_removal(agent: Agent) -> None:
+    _ = agent.queries.scope.spawn("standby", agent.source.run())
+    agent.state.add_service(SIDECAR)
+    await stop_servers(agent)
+    assert (await start_envoy(agent)).of_type(LISTENER)
+    agent.state.remove_service("p")
+    await settle()
+    agent.servers.calls.clear()
+    await settle()
+    assert not agent.servers.calls
+
+
+@with_agent
+async def test_state_that_its_token_may_no_longer_read_is_not_kept(agent: Agent) -> None:
+    agent.state.add_service(SIDECAR)
+    await start_envoy(agent)
+    agent.servers.set(methods.INTENTION_MATCH, PermissionDeniedError())
+    await stop_servers(agent)
+    with pytest.raises(TimeoutError):
+        await start_envoy(agent)
+
+
+@with_agent
+async def test_state_that_an_envoys_token_has_read_is_kept_only_for_it(agent: Agent) -> None:
+    agent.servers.deleted_tokens.add("own")
+    agent.state.add_service(SIDECAR, "own")
+    await start_envoy(agent)
+    await stop_servers(agent)
+    await start_envoy(agent)
+    with pytest.raises(TimeoutError):
+        await start_envoy(agent, "another")

@@ -33,8 +33,9 @@ class ProxyInputs:
     is set. Queries that it does not ask for any more are stopped.
     """
 
-    def __init__(self, queries: ProxyQueries, naming_domain: str = "") -> None:
-        self._naming_domain = naming_domain
+    def __init__(self, queries: ProxyQueries) -> None:
+        self.envoy_domain = ""
+        """The trust domain in the names that the connected Envoy has, if it has any."""
         self._queries, self._token = queries, ""
         self._listening: dict[QueryKey, ProxyQuery] = {}
         self._used: set[QueryKey] = set()
@@ -54,8 +55,8 @@ class ProxyInputs:
 
         Renaming a cluster would change the listeners that lead to it, which closes their connections.
         """
-        self._naming_domain = self._naming_domain or current
-        return self._naming_domain
+        self.envoy_domain = self.envoy_domain or current
+        return self.envoy_domain
 
     def compute(self, token: str, computation: Steps[T]) -> Steps[T | None]:
         """Runs a computation that uses `get`. Returns None if it missed a result that is still to come."""
@@ -118,6 +119,11 @@ class ProxyInputs:
     def is_waiting(self) -> bool:
         """True if a query of the current section has neither a result nor a lasting error yet."""
         return not self._is_complete
+
+    @property
+    def has_revoked_results(self) -> bool:
+        """True if the token may no longer read one of the results."""
+        return any(query.is_revoked for query in self._listening.values())
 
     def leave_out(self, name: str, reason: object) -> None:
         """Notes for the log why something is missing."""

@@ -73,7 +73,7 @@ class ProxyQueries:
         scope: TaskScope,
     ) -> None:
         self.datacenter, self.caller, self.leaves = (datacenter, caller, leaves)
-        self._scope = scope
+        self.scope = scope
         self._running: dict[QueryKey, tuple[ProxyQuery, asyncio.Task[None]]] = {}
 
     def listen(self, key: QueryKey, changed: asyncio.Event) -> ProxyQuery:
@@ -82,7 +82,7 @@ class ProxyQueries:
             query = ProxyQuery(self, key.token)
             # In a context of its own, because it belongs to no client and has no budget of time.
             name = f"watch {key.fetch.__name__}"
-            task = Context().run(self._scope.supervise, name, lambda: throttle(query.run(key)))
+            task = Context().run(self.scope.supervise, name, lambda: throttle(query.run(key)))
             self._running[key] = (query, task)
         query = self._running[key][0]
         query.listeners.add(changed)
@@ -115,6 +115,8 @@ class ProxyQuery:
         """True once proxies should not wait for the first result any more."""
         self.is_token_unknown = False
         """True if the last request failed because its token does not exist."""
+        self.is_revoked = False
+        """True if the servers have refused the token since they sent `value`."""
 
     async def run(self, key: QueryKey) -> None:
         """Fetches until it is cancelled."""
@@ -130,7 +132,7 @@ class ProxyQuery:
                 delay_s = min(delay_s * 2, RETRY_S_MAX)
                 continue
             self._failures = self._refusals = 0
-            delay_s, self.is_token_unknown = RETRY_S_MIN, False
+            delay_s, self.is_token_unknown, self.is_revoked = RETRY_S_MIN, False, False
             if value != self.value:
                 self.value = value
                 self._announce()
@@ -183,6 +185,7 @@ class ProxyQuery:
         if self._refusals >= (FAILURES_MAX if is_denied else REFUSALS_MAX):
             self._settle()
         self.is_token_unknown = errors.ACL_NOT_FOUND in str(error) and self._tests_token
+        self.is_revoked |= self.value is not None and (is_denied or self.is_token_unknown)
         if self.is_token_unknown:
             self._wake()
 

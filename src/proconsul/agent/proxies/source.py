@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from contextlib import aclosing
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
@@ -22,6 +23,7 @@ from proconsul.agent.proxies.inputs import ProxyInputs
 from proconsul.agent.proxies.mesh_gateway import mesh_gateway_snapshot
 from proconsul.agent.proxies.queries import ProxyQueries
 from proconsul.agent.proxies.sidecar import sidecar_snapshot
+from proconsul.agent.proxies.standby import ProxyState, Standby
 from proconsul.agent.proxies.terminating_gateway import terminating_gateway_snapshot
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.catalog import (
@@ -164,6 +166,16 @@ class ProxySource:
         self._environment, self._queries, self._state = environment, queries, state
         self._default_token, self._authorizer = default_token, authorizer
         self._shared = SharedParts()
+        self._standby = Standby(queries, state, self._registered_token, self._refresh)
+
+    async def run(self) -> None:
+        """Prepares the proxies that have no Envoy yet, until it is cancelled."""
+        await self._standby.run(lambda service: service.kind in KINDS)
+
+    async def _refresh(self, proxy: NodeService, state: ProxyState) -> None:
+        if not await self._gained_defaults(proxy):
+            collecting = _collect(proxy, self._environment, state.inputs)
+            await run_steps(state.inputs.compute(state.token, collecting))
 
     async def watch(
         self, proxy_id: str, token: str, naming_domain: str = ""
@@ -172,15 +184,27 @@ class ProxySource:
 
         Raises `UnknownProxyError` or `ProxyDeniedError`, immediately or whenever it becomes true.
         """
-        inputs, builder = ProxyInputs(self._queries, naming_domain), _Builder(self._shared)
+        proxy = await self._authorize(proxy_id, token)
+        with self._standby.lend(proxy, token or self._default_token()) as state:
+            state.inputs.envoy_domain = naming_domain
+            async with aclosing(self._follow(proxy_id, token, state)) as configurations:
+                async for resources in configurations:
+                    yield resources
+
+    async def _follow(
+        self, proxy_id: str, token: str, state: ProxyState
+    ) -> AsyncGenerator[ResourceSet, None]:
+        inputs, builder = state.inputs, _Builder(self._shared)
         unsubscribe = self._state.subscribe(inputs.changed.set)
         resources, logged = ResourceSet(), set[str]()
         reading = _ReadingToken(proxy_id, token or self._default_token())
+        if state.token != self._registered_token(proxy_id):
+            reading.replace(self._registered_token(proxy_id))
         try:
             while True:
                 inputs.changed.clear()
                 proxy = await self._authorize(proxy_id, token)
-                registered = self._state.service_token(proxy_id) or self._default_token()
+                registered, owner = self._registered_token(proxy_id), self._standby.owner_of(proxy)
                 collecting = _collect(proxy, self._environment, inputs)
                 found = await run_steps(inputs.compute(reading.token(registered), collecting))
                 snapshot, options = found or (None, builder.options)
@@ -188,6 +212,8 @@ class ProxySource:
                     continue
                 if found and builder.snapshot is None and await self._gained_defaults(proxy):
                     continue
+                if found:
+                    state.owner, state.token = owner, reading.token(registered)
                 current_banner = partial(self._banner, proxy, token, reading.token(registered))
                 if (banner := await current_banner()) and snapshot is not None:
                     snapshot = replace(snapshot, banner=banner)
@@ -211,7 +237,9 @@ class ProxySource:
             raise
         finally:
             unsubscribe()
-            inputs.close()
+
+    def _registered_token(self, proxy_id: str) -> str:
+        return self._state.service_token(proxy_id) or self._default_token()
 
     async def _gained_defaults(self, proxy: NodeService) -> bool:
         """A first configuration without the defaults would replace the listeners of a running Envoy."""

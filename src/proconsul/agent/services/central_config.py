@@ -38,6 +38,8 @@ class _Registered(Struct):
     watch: asyncio.Task[None] | None = None
     answered: asyncio.Event = field(default_factory=asyncio.Event)
     """Set when the servers have sent the defaults, or have refused to."""
+    is_cut_off: bool = False
+    """True if the last query for the defaults failed because of an outage."""
 
 
 class CentralConfig:
@@ -68,10 +70,16 @@ class CentralConfig:
         if not self._concerns(service):
             return None
         service_id = service.id or service.service
+        known, request = self._registered.get(service_id), self._request(service, token, 0)
+        if (
+            known is not None
+            and known.is_cut_off
+            and request == self._request(known.service, known.token, 0)
+            and service_id in self._defaults
+        ):
+            return self._defaults[service_id]  # a gateway registers again whenever it starts
         try:
-            response = await self._caller(
-                methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, self._request(service, token, 0)
-            )
+            response = await self._caller(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, request)
         except (ProconsulError, TimeoutError) as error:
             raise ProconsulError(
                 "could not retrieve initial service_defaults config for service "
@@ -140,12 +148,13 @@ class CentralConfig:
                         "error handling service update: error watching service config: %s", text
                     )
                 complaint, index = text, 0
+                registered.is_cut_off = not is_refusal(error)
                 if is_refusal(error):
                     registered.answered.set()
                 await backoff.wait()
                 continue
             backoff.reset()
-            complaint = ""
+            complaint, registered.is_cut_off = "", False
             index = response.index
             before = merged(registered.service, self._defaults.get(service_id))
             self._defaults[service_id] = response

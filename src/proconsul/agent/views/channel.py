@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from proconsul.agent.views.view import View, ViewKey
 from proconsul.domain import subscriptions as s
+from proconsul.domain.errors import is_no_leader
 from proconsul.rpc import methods
 from proconsul.rpc.cross_dc import CALL_S
 from proconsul.rpc.table import Method, ResponseT
@@ -72,6 +73,8 @@ class ViewChannel:
         """The failed attempts since the last response."""
         self.is_refused = False
         """True if the last attempt got an error from a server, so that waiting for the next is useless."""
+        self.lacks_leader = False
+        """True if that error says only that the servers have no leader."""
         self.prefers_leader = False
         """True once a watch with default consistency has used the channel."""
         self.known_leader = False
@@ -130,7 +133,7 @@ class ViewChannel:
     def _failed(self, error: ProconsulError) -> None:
         log.debug("views are not updated: error=%s", error)
         self.failures += 1
-        self.is_refused = isinstance(error, RemoteError)
+        self.is_refused, self.lacks_leader = isinstance(error, RemoteError), is_no_leader(error)
         for view in list(self.views.values()):
             is_shut_out = BUSY in str(error) and self.age_ns(view) > BUSY_AGE_NS
             if (

@@ -127,6 +127,18 @@ class HealthViews:
             return None
         return None if response is None else (response, age_s if is_hit else None)
 
+    async def read_during_outage(
+        self, request: ServiceSpecificRequest, max_age_ns: int
+    ) -> ViewResponse | None:
+        """Returns the last rows of a view that has lost its server, or None. It waits for no server."""
+        if (found := self._view_for(request)) is None:
+            return None
+        channel, view = found
+        is_current, age_ns = view.is_live and channel.contact() is not None, channel.age_ns(view)
+        if is_current or age_ns > max_age_ns or (channel.is_refused and not channel.lacks_leader):
+            return None
+        return await _select(replace(request, with_failover=False), view, (False, age_ns))
+
     async def _watch(
         self, request: ServiceSpecificRequest, channel: ViewChannel, view: View
     ) -> c.IndexedCheckServiceNodes:

@@ -47,7 +47,7 @@ async def nearest_instances(
         lookup = replace(local[0], datacenter=datacenter, may_fail_over=False)
         try:
             async with asyncio.timeout_at(deadline):
-                rows = (await lookups.service(lookup)).nodes
+                rows = (await lookups.service(lookup, needs_server=True)).nodes
         except (ProconsulError, TimeoutError) as error:
             if not is_no_path_to_datacenter(error):
                 failures.append(f"{datacenter}: {str(error) or 'no response in time'}")

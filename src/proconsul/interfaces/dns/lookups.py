@@ -19,6 +19,7 @@ from proconsul.domain.prepared_query import (
     PreparedQueryExecuteRequest,
     PreparedQueryExecuteResponse,
 )
+from proconsul.interfaces.dns.addresses import is_healthy
 from proconsul.interfaces.dns.questions import NodeLookup, QueryLookup, ServiceQuestion
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.rpc import methods
@@ -106,24 +107,42 @@ class Lookups:
                 raise MustWait
             await checkpoint()
 
-    async def service(self, lookup: ServiceQuestion) -> c.IndexedCheckServiceNodes:
-        """Returns the instances, healthy or not. Raises `ProconsulError`, `TimeoutError`."""
+    async def service(
+        self, lookup: ServiceQuestion, *, needs_server: bool = False
+    ) -> c.IndexedCheckServiceNodes:
+        """Returns the instances, healthy or not. Raises `ProconsulError`, `TimeoutError`.
+
+        With `needs_server`, a view that has lost its server is not a substitute for a response.
+        """
         settings = self._settings
-        out: c.IndexedCheckServiceNodes = await self._fresh(
-            HEALTH_SERVICES,
-            o.ServiceSpecificRequest(
-                connect=lookup.connect,
-                ingress=lookup.ingress,
-                with_failover=lookup.may_fail_over or msgspec.UNSET,
-                datacenter=lookup.datacenter,
-                service_name=lookup.service,
-                service_tags=[lookup.tag],
-                tag_filter=bool(lookup.tag),
-                token=self._token,
-                allow_stale=settings.allow_stale,
-                max_age_ns=settings.cache_max_age_ns,
-            ),
+        request = o.ServiceSpecificRequest(
+            connect=lookup.connect,
+            ingress=lookup.ingress,
+            with_failover=lookup.may_fail_over or msgspec.UNSET,
+            datacenter=lookup.datacenter,
+            service_name=lookup.service,
+            service_tags=[lookup.tag],
+            tag_filter=bool(lookup.tag),
+            token=self._token,
+            allow_stale=settings.allow_stale,
+            max_age_ns=settings.cache_max_age_ns,
         )
+        last = None if needs_server else await self._during_outage(request)
+        return last or await self._fresh(HEALTH_SERVICES, request)
+
+    async def _during_outage(self, request: o.ServiceSpecificRequest) -> ViewResponse | None:
+        """Returns the last known instances if one is healthy. Only a server knows where to fail over to."""
+        core, settings = self._agent.core, self._settings
+        if core.views is None or not core.acl.outlasts_servers(self._token):
+            return None
+        out = await core.views.read_during_outage(request, settings.max_stale_ns)
+        if out is None or not any(
+            is_healthy(row, only_passing=settings.only_passing) for row in out.nodes or ()
+        ):
+            return None
+        self.is_own = False
+        if out.last_contact_ns > STALE_NS:
+            self._agent.metrics.incr("consul.dns.stale_queries")
         return out
 
     async def node(self, lookup: NodeLookup) -> c.Node | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 import dnslib
@@ -65,6 +66,7 @@ class FakeAgent:
     def __init__(self, **services: list[c.CheckServiceNode]) -> None:
         self.metrics = Metrics()
         self.cache: Any = FakeCache(self)
+        self.core = SimpleNamespace(views=None)
         self.services = services
         self.queries: list[str] = []
         """Names of prepared queries that find nothing."""
