@@ -32,6 +32,7 @@ from proconsul.rpc.blocking import BlockingLimits
 from proconsul.rpc.caller import RpcCaller
 from proconsul.rpc.table import Method, RequestT, ResponseT
 from proconsul.runtime.scheduler import FairSemaphore
+from proconsul.server.freed_addresses import ADDRESS_COMMANDS, FreedAddresses
 from proconsul.server.in_flight import AWAITED_ONLY_WITH_ACLS, WritesInFlight, rows_of
 from proconsul.server.primary.fence import WriteFence
 from proconsul.server.primary.source import Primary
@@ -109,6 +110,7 @@ class ServerContext:
         self._clock = asyncio.get_running_loop().time
         self._in_flight = WritesInFlight(self.barrier)
         self.writers = Writers(self._in_flight)
+        self._freed = FreedAddresses(store, lambda data: raft.apply(data, self._clock() + APPLY_S))
         self.audit: RpcAudit | None = None
         self.joining_level = Level.PROCONSUL
         """The level of a server that is just being added to Raft."""
@@ -239,7 +241,10 @@ class ServerContext:
             raise StateError(f"invalid request, nothing was written: {error}") from error
         marks_rows = self.config.acl.enabled or type_ not in AWAITED_ONLY_WITH_ACLS
         rows = rows_of(type_, request, self.store) if marks_rows else None
-        write = self._raft.apply(data, self._clock() + APPLY_S)
+        if type_ in ADDRESS_COMMANDS and self.store.tables.has_current_rules:
+            write = self._freed.propose(type_, request, data)
+        else:
+            write = self._raft.apply(data, self._clock() + APPLY_S)
         try:
             result = await (self._in_flight.track(rows, write) if rows else write)
         except (asyncio.CancelledError, ApplyTimeout):

@@ -73,6 +73,7 @@ def release(
         return
     tx.remove(t.virtual_ips, _key(row.service))
     tx.put(t.free_virtual_ips, False, v.FreeVirtualIP(row.raw_ip))
+    tx.put(t.former_owners, False, "" if peer else key)
     _changed(tx, row, tx.index)
 
 

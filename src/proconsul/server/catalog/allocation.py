@@ -35,6 +35,7 @@ from proconsul.rpc.blocking import next_change
 from proconsul.runtime.scheduler import run_steps
 from proconsul.server.config_entries.admission import OF_SERVICES
 from proconsul.server.context import ServerContext
+from proconsul.server.freed_addresses import PLACEHOLDER
 from proconsul.server.reads import RequestError
 from proconsul.state.gateways import destinations
 from proconsul.state.tables import Tables
@@ -43,7 +44,6 @@ from proconsul.state.virtual_ips import find
 BATCH_S = 0.25
 """The routine looks at the state at most this often."""
 _SERVICES_PER_COMMAND = 32
-_PLACEHOLDER = "proconsul-virtual-ip-reservation"
 _FLAGS = (v.ENABLED, v.ENABLED_FOR_GATEWAYS)
 
 
@@ -101,7 +101,7 @@ async def reserve(context: ServerContext, services: Iterable[str]) -> None:
     """
     missing = sorted(name for name in services if find(context.store.tables, name) is None)
     for start in range(0, len(missing), _SERVICES_PER_COMMAND):
-        node = Node(node=f"{_PLACEHOLDER}-{uuid.uuid4()}")
+        node = Node(node=f"{PLACEHOLDER}-{uuid.uuid4()}")
         ops = [TxnOp(node=TxnNodeOp("set", node))]
         for name in missing[start : start + _SERVICES_PER_COMMAND]:
             proxy = ConnectProxyConfig(destination_service_name=name)

@@ -144,3 +144,51 @@ def test_a_check_that_misspells_its_service_does_not_prevent_the_deregistration(
             assert server.store.tables.service("n", "api") is None
 
     asyncio.run(test())
+
+
+def test_a_freed_address_goes_only_to_the_service_that_had_it() -> None:
+    async def test() -> None:
+        server = Server(server_config("s1", bootstrap=True), Metrics())
+
+        def address(name: str) -> str:
+            return server.store.tables.virtual_ips["", name].address
+
+        async def write(kind: str, name: str, op: str = "", **fields: Any) -> None:
+            entry = from_map({"Kind": kind, "Name": name, **fields})
+            method: Any = methods.CONFIG_ENTRY_DELETE if op else methods.CONFIG_ENTRY_APPLY
+            await server.call(method, ConfigEntryRequest(op, "dc1", entry))
+
+        async def register(name: str) -> str:
+            service = c.NodeService(service=name, port=1, connect=c.ServiceConnect(native=True))
+            request = c.RegisterRequest(datacenter="dc1", node=name, address="::1", service=service)
+            await server.call(methods.CATALOG_REGISTER, request)
+            return address(name)
+
+        async def remove(name: str) -> None:
+            request = c.DeregisterRequest(datacenter="dc1", node=name)
+            await server.call(methods.CATALOG_DEREGISTER, request)
+
+        async with running(server):
+            await write("proxy-defaults", "global", Config={"protocol": "http"})
+            await allocation.enable(server.context)
+            everything = [{"Name": "*"}]
+            await write("terminating-gateway", "out", Services=everything)
+            listener = {"Port": 80, "Protocol": "http", "Services": everything}
+            await write("ingress-gateway", "in", Listeners=[listener])
+            used = [await register("a")]
+            await remove("a")
+            assert [await register("a")] == used
+            await remove("a")
+            used.append(await register("b"))
+            used.append((await asyncio.gather(remove("b"), register("c")))[1])
+            await remove("c")
+            await write("service-defaults", "d")
+            used.append(address("d"))
+            await write("service-defaults", "d", "delete")
+            server.store.tables.former_owners.clear()  # as after a restore
+            used.append(await register("e"))
+            assert len(set(used)) == 5
+            t = server.store.tables
+            assert "reservation" not in repr((t.virtual_ips, t.gateway_services, t.nodes, t.index))
+
+    asyncio.run(test())
