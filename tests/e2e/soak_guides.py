@@ -94,7 +94,10 @@ def test_machines_join_without_root_or_systemd_in_any_order(tmp_path: Path, pack
         gateway.types("rm -r /run/systemd/system /etc/systemd")
         join = f"proconsul setup -join {line} -role gateway"
         assert "add -no-start" in gateway.tries(join)[0]
-        _run_printed(gateway, "proconsul", gateway.types(f"{join} -no-start"))
+        of_agent, of_envoy = gateway.types(f"{join} -no-start").split("Run the gateway as")
+        _run_printed(gateway, "proconsul", of_agent)
+        gateway.types("export CONSUL_HTTP_TOKEN=$(cat /etc/proconsul/tokens/gateway)")
+        _run_printed(gateway, "proconsul-gateway", of_envoy)
         for server in servers:
             server.types(f"proconsul setup -join {line} -role server > setup.log 2>&1 &")
         for server in servers:

@@ -219,12 +219,9 @@ def test_what_the_security_model_says_of_a_gateways_machine(machines: list[Machi
     for secret in (token, "$CONSUL_HTTP_TOKEN", "PRIVATE KEY"):
         machine.types(f'tar xzOf all.snap state.bin | grep -ac "{secret}"')
 
-    as_envoy = (
-        "nsenter --mount --target $(systemctl show -P MainPID proconsul-gateway)"
-        " setpriv --reuid proconsul-gateway --regid proconsul --clear-groups"
-    )
-    machine.types(f"{as_envoy} cat /etc/proconsul/agent.hcl")
+    as_envoy = "setpriv --reuid proconsul-gateway --regid proconsul-gateway --clear-groups"
     for path in (
+        "/etc/proconsul/agent.hcl",
         "/etc/proconsul/secrets.hcl",
         "/etc/proconsul/tokens/management",
         "/etc/proconsul/tokens/recovery",

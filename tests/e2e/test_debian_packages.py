@@ -58,6 +58,10 @@ def test_data_survives_an_upgrade_a_removal_and_a_purge(tmp_path: Path, packages
         until_seen(machine, "consul members -detailed", f"proconsul={NEW}")
         until_seen(machine, "consul kv get kept", "^yes$")
         assert machine.types(ENVOY_PID) == envoy
+        _check_the_gateway_reads_no_secret(machine)
+        _return_to_the_shared_group(machine)
+        machine.types("/var/lib/dpkg/info/proconsul.postinst configure 0.1.0", SLOW_S)
+        _check_the_gateway_reads_no_secret(machine)
 
         machine.types(STEPS["remove"], SLOW_S)
         assert machine.types(STATES) == "inactive inactive"
@@ -68,6 +72,30 @@ def test_data_survives_an_upgrade_a_removal_and_a_purge(tmp_path: Path, packages
         assert machine.types(CONTENTS) == contents
         assert "Kept the files" in machine.types(setup, SLOW_S)
         assert machine.types("proconsul kv get kept") == "yes"
+
+
+def _return_to_the_shared_group(machine: Machine) -> None:
+    """Runs the gateway as version 0.1.0 did."""
+    machine.types(
+        "usermod -g proconsul proconsul-gateway && chgrp proconsul /etc/proconsul/tokens/gateway"
+        " && groupdel proconsul-gateway"
+        r" && printf '[Service]\nGroup=proconsul\nInaccessiblePaths=-/etc/proconsul/secrets.hcl\n'"
+        " > /etc/systemd/system/proconsul-gateway.service.d/00-old.conf"
+        " && systemctl daemon-reload && systemctl restart proconsul-gateway"
+    )
+
+
+def _check_the_gateway_reads_no_secret(machine: Machine) -> None:
+    """Ownership alone must protect them, also after an editor has left a copy that all may read."""
+    until_seen(machine, "curl -s localhost:19443/ready", "LIVE")
+    secrets = "/etc/proconsul/secrets.hcl"
+    machine.types(f"sed -i~ s/x/x/ {secrets} && chmod 644 {secrets}~")
+    owner = machine.types(f"stat -c %U:%G /proc/$({ENVOY_PID})")
+    assert owner == "proconsul-gateway:proconsul-gateway"
+    assert not machine.types(
+        "find /etc/proconsul /var/lib/proconsul -exec setpriv --reuid proconsul-gateway"
+        " --regid $(id -g proconsul-gateway) --init-groups test -r {} ';' -print"
+    )
 
 
 def _check_the_name_consul(machine: Machine) -> None:

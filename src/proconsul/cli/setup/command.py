@@ -15,11 +15,13 @@ _FOR_OTHER_MACHINES = {"server", "client", "output"}
 
 def run(parsed: Parsed) -> int:
     """Sets this machine up, or writes files for others. Raises `CommandError`."""
-    from proconsul.cli.setup import own_ca, this_machine
+    from proconsul.cli.setup import own_ca, this_machine, upgrade
 
     _check_flags(parsed)
     try:
-        if _FOR_OTHER_MACHINES & parsed.given.keys():
+        if parsed["upgrade"]:
+            upgrade.upgrade()
+        elif _FOR_OTHER_MACHINES & parsed.given.keys():
             own_ca.write_files(parsed)
         else:
             this_machine.set_up(parsed)
@@ -40,6 +42,8 @@ def _check_flags(parsed: Parsed) -> None:
         raise CommandError("Unexpected arguments: give the invitation as one word after -join")
     if parsed.args:
         raise CommandError(f"Unexpected arguments: {' '.join(parsed.args)}")
+    if parsed["upgrade"] and len(given) > 1:
+        raise CommandError("-upgrade takes no other options: leave them out")
     # An unset shell variable must not turn a join into a new federation.
     if empty := [name for name, value in given.items() if value == ""]:
         raise CommandError(f"-{empty[0]} is empty: give it a value")
@@ -126,6 +130,11 @@ Usage: proconsul setup [options]
         string_flag(
             "dir",
             "Write config/ and data/ into this directory, for the current user. Implies -no-start.",
+        ),
+        bool_flag(
+            "upgrade",
+            "Only correct the users and permissions that an earlier version has set up. This may"
+            " restart the gateway.",
         ),
         bool_flag("no-start", "Print the commands to run, and do not call systemd."),
         duration_flag("wait", "How long to wait until the machine works. 0 does not wait.", 120.0),

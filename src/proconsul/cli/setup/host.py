@@ -15,7 +15,13 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from proconsul.cli.errors import CommandError, os_reason
-from proconsul.cli.setup.texts import CONFIG_DIRECTORY, DATA_DIRECTORY, GATEWAY_USER, USER
+from proconsul.cli.setup.texts import (
+    CONFIG_DIRECTORY,
+    DATA_DIRECTORY,
+    GATEWAY_TOKEN_FILE,
+    GATEWAY_USER,
+    USER,
+)
 from proconsul.config import sockaddr
 from proconsul.util.address import Address, host_port
 
@@ -61,13 +67,17 @@ def program_problem(path: str) -> str:
     return ""
 
 
+def runs_systemd() -> bool:
+    return Path("/run/systemd/system").is_dir()  # as in sd_booted(3)
+
+
 def check_system(*, needs_systemd: bool) -> None:
     """Raises `CommandError` if a service cannot be installed here."""
     if os.geteuid() != 0:
         raise CommandError(
             f"Only root can write {CONFIG_DIRECTORY}: use sudo, or name another directory with -dir"
         )
-    if needs_systemd and not Path("/run/systemd/system").is_dir():  # as in sd_booted(3)
+    if needs_systemd and not runs_systemd():
         raise CommandError(
             "systemd does not run on this machine: add -no-start or -dir DIRECTORY, and run the"
             " commands that are printed"
@@ -129,11 +139,16 @@ def create_users(*, has_gateway: bool) -> None:
     """Creates the users of the services. The agent's owns the data and can only read the configuration."""
     _add_user(USER, "--user-group", f"--home-dir={DATA_DIRECTORY}")
     if has_gateway:
-        _add_user(GATEWAY_USER, f"--gid={USER}", "--home-dir=/")
+        _add_user(GATEWAY_USER, "--user-group", "--home-dir=/nonexistent")
     user = pwd.getpwnam(USER)
     os.chown(CONFIG_DIRECTORY, 0, user.pw_gid)
     CONFIG_DIRECTORY.chmod(0o2750)  # New files inherit the group.
     os.chown(DATA_DIRECTORY, user.pw_uid, user.pw_gid)
+
+
+def share_gateway_token() -> None:
+    """Lets the gateway's group read its token, which is the only file that it needs."""
+    shutil.chown(CONFIG_DIRECTORY / GATEWAY_TOKEN_FILE, group=GATEWAY_USER)
 
 
 @contextmanager
@@ -149,8 +164,8 @@ def as_service_user() -> Iterator[None]:
         os.setegid(group)
 
 
-def run(*command: str) -> None:
-    """Runs a program of the system. Raises `CommandError` with its output, or `OSError`."""
+def run(*command: str) -> str:
+    """Runs a program of the system, and returns its output. Raises `CommandError`, `OSError`."""
     done = subprocess.run(
         command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
     )
@@ -158,3 +173,4 @@ def run(*command: str) -> None:
         raise CommandError(
             f"{' '.join(command)} failed: {done.stderr.strip()}\nCorrect this, and repeat the command"
         )
+    return done.stdout.strip()

@@ -17,7 +17,6 @@ from proconsul.domain.catalog import PASSING, SERF_CHECK_ID
 from proconsul.domain.enrolment import GATEWAY_SERVICE
 from proconsul.util.address import host_port
 
-GATEWAY_TOKEN_FILE = "tokens/gateway"
 GATEWAY_ADMIN_PORT = 19443
 """Leaves Envoy's usual port, 19000, to a sidecar on the same machine."""
 POLL_S = 0.2
@@ -35,7 +34,7 @@ def _commands(plan: Plan, config: AgentConfig) -> dict[str, list[str]]:
             program, "connect", "envoy", "-gateway=mesh", "-register", "-expose-servers",
             "-address", host_port((address, GATEWAY_PORT)),
             "-wan-address", host_port(plan.wan_address),
-            "-token-file", str(plan.config / GATEWAY_TOKEN_FILE),
+            "-token-file", str(plan.config / texts.GATEWAY_TOKEN_FILE),
             "-http-addr", _url(config.addresses.http),
             "-grpc-addr", _url(config.addresses.grpc),
             "-admin-bind", host_port((admin, GATEWAY_ADMIN_PORT)),
@@ -44,7 +43,8 @@ def _commands(plan: Plan, config: AgentConfig) -> dict[str, list[str]]:
 
 
 def _url(addresses: Sequence[ListenAddress]) -> str:
-    first = addresses[0]
+    """Prefers TCP, because the gateway's user cannot reach the agent's Unix sockets."""
+    first = min(addresses, key=lambda address: isinstance(address, str))
     return f"unix://{first}" if isinstance(first, str) else f"http://{host_port(first)}"
 
 
@@ -71,7 +71,11 @@ def print_commands(plan: Plan, config: AgentConfig) -> None:
     """Prints what a service manager has to run."""
     user = "" if plan.directory else f" as the user {texts.USER}"
     out(f"==> Nothing was started. Run this{user}, and keep it running:\n")
-    for command in _commands(plan, config).values():
+    for name, command in _commands(plan, config).items():
+        if name == texts.GATEWAY_UNIT and plan.directory is None:
+            at = command.index("-token-file")
+            del command[at : at + 2]
+            out(f"\n{texts.GATEWAY_BY_HAND}:\n")
         out(f"    {shlex.join(command)}")
 
 

@@ -14,10 +14,22 @@ CONFIG_DIRECTORY = Path(defaults.CONFIG_DIRECTORY)
 DATA_DIRECTORY = Path("/var/lib/proconsul")
 USER, GATEWAY_USER = "proconsul", "proconsul-gateway"
 AGENT_FILE, SECRETS_FILE, FIRST_START_FILE = "agent.hcl", "secrets.hcl", "first-start.hcl"
+GATEWAY_TOKEN_FILE = "tokens/gateway"
 AGENT_UNIT, GATEWAY_UNIT = "proconsul", "proconsul-gateway"
 
-_SANDBOX = f"""\
-Group={USER}
+GATEWAY_BY_HAND = (
+    f"Run the gateway as the user {GATEWAY_USER}, with the content of"
+    f" {CONFIG_DIRECTORY}/{GATEWAY_TOKEN_FILE} in CONSUL_HTTP_TOKEN"
+)
+GATEWAY_ISOLATION = f"""\
+# Envoy may face the internet. Its user is not in the agent's group, and so cannot enter the agent's
+# directories. The mounts hide nothing that it could read: they give it a path to its own token.
+Group={GATEWAY_USER}
+TemporaryFileSystem={CONFIG_DIRECTORY}:ro
+BindReadOnlyPaths=-{CONFIG_DIRECTORY}/{GATEWAY_TOKEN_FILE}
+"""
+
+_SANDBOX = """\
 UMask=0077
 LimitNOFILE=65536
 NoNewPrivileges=yes
@@ -195,14 +207,13 @@ LogsDirectoryMode=0750
 CapabilityBoundingSet=
 AmbientCapabilities=
 User={USER}
+Group={USER}
 {_SANDBOX}"""
 
 
 def gateway_drop_in(command: Sequence[str]) -> str:
     """Returns the settings of the gateway's unit that depend on the machine."""
-    # Only the agent's user can open its Unix sockets.
-    user = USER if any(word.startswith("unix://") for word in command) else GATEWAY_USER
-    return f"[Service]\nExecStart=\nExecStart={shlex.join(command)}\nUser={user}\n"
+    return f"[Service]\nExecStart=\nExecStart={shlex.join(command)}\n"
 
 
 def gateway_unit(program: str) -> str:
@@ -219,7 +230,7 @@ StartLimitIntervalSec=0
 [Service]
 # `proconsul setup` replaces this in a drop-in, with the addresses of the machine.
 ExecStart={shlex.quote(program)} connect envoy -gateway=mesh -register -expose-servers \\
-  -address '{{{{ GetPrivateIP }}}}:8443' -token-file {CONFIG_DIRECTORY}/tokens/gateway
+  -address '{{{{ GetPrivateIP }}}}:8443' -token-file {CONFIG_DIRECTORY}/{GATEWAY_TOKEN_FILE}
 Restart=always
 RestartSec=2
 
@@ -229,7 +240,6 @@ AmbientCapabilities=CAP_NET_BIND_SERVICE
 # Envoy calls this, and @system-service does not include it.
 SystemCallFilter=mincore
 
-# Envoy may face the internet, so it must not read the agent's keys and tokens.
-InaccessiblePaths=-{CONFIG_DIRECTORY}/{SECRETS_FILE} -{CONFIG_DIRECTORY}/{FIRST_START_FILE}
 User={GATEWAY_USER}
+{GATEWAY_ISOLATION}
 {_SANDBOX}"""

@@ -20,6 +20,7 @@ from proconsul.cli.setup import credentials, host, services, texts
 from proconsul.cli.setup.credentials import PENDING_KEY_FILE, Credentials, new_token
 from proconsul.cli.setup.plan import GATEWAY_PORT, Plan, make_plan
 from proconsul.cli.setup.texts import AGENT_FILE, FIRST_START_FILE, SECRETS_FILE
+from proconsul.cli.setup.upgrade import upgrade
 from proconsul.cluster import tls_files
 from proconsul.config.goflags import Parsed
 from proconsul.config.load import load_config
@@ -40,6 +41,8 @@ def set_up(parsed: Parsed) -> None:
         host.check_system(needs_systemd=starts)
     plan = make_plan(parsed)
     with host.locked(plan.config):
+        if plan.directory is None:
+            upgrade()
         if _is_written(plan):
             out(f"==> Kept the files in {plan.config}, which an earlier run wrote")
         else:
@@ -176,6 +179,12 @@ def _check_can_run(plan: Plan, config: AgentConfig) -> None:
         raise CommandError(
             "The gateway needs ports.grpc without TLS: set ports.grpc_tls beside ports.https"
         )
+    for name, addresses in (("http", config.addresses.http), ("grpc", config.addresses.grpc)):
+        has_only_sockets = all(isinstance(address, str) for address in addresses)
+        if has_only_sockets and plan.wan_address and plan.directory is None:
+            raise CommandError(
+                f"The gateway's user cannot open the agent's Unix sockets: add 127.0.0.1 to addresses.{name}"
+            )
     ports = [config.ports.serf_lan]
     if config.server:
         ports += [config.ports.server, config.ports.serf_wan]
@@ -218,7 +227,9 @@ def _write_config(plan: Plan, obtained: Credentials) -> None:
     tokens = {**obtained.tokens, "agent_recovery": new_token()}
     tls_files.write(plan.config / RECOVERY_TOKEN_FILE, tokens["agent_recovery"] + "\n")
     if GATEWAY in tokens:
-        write_for_service(services.GATEWAY_TOKEN_FILE, tokens.pop(GATEWAY) + "\n")
+        write_for_service(texts.GATEWAY_TOKEN_FILE, tokens.pop(GATEWAY) + "\n")
+        if plan.directory is None:
+            host.share_gateway_token()
     write_for_service(SECRETS_FILE, texts.secrets_config(obtained.gossip_keys[0], tokens))
     settings = texts.agent_config(plan.machine, obtained.datacenter, plan.data)
     write_for_service(AGENT_FILE, f"{_stamp(plan)}\n{settings}")
