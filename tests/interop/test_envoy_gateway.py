@@ -298,3 +298,28 @@ def test_only_gateway_back_from_the_dead_is_used_although_reported_critical(tmp_
             await revived.stop()
 
     uvloop.run(scenario())
+
+
+def test_raft_passes_no_gateway_whatever_else_the_client_offers(tmp_path: Path) -> None:
+    async def test() -> None:
+        async with world(tmp_path) as w:
+            w.set(w.dc1())
+            w.set(w.dc2())
+            context, rpc = w.server.client_context, "consul/rpc-multi"
+            for name in (
+                "server.dc2.consul",
+                "alpha.server.dc2.consul",
+                f"web.default.dc2.internal.{TRUST}",
+            ):
+                context.set_alpn_protocols([rpc])
+                await (await w.dial(name)).close()
+                for offer in (
+                    ["consul/raft"],
+                    [rpc, "consul/raft"],
+                    ["consul/raft-forwarding", rpc],
+                ):
+                    context.set_alpn_protocols(offer)
+                    with pytest.raises((ConnectionError, ssl.SSLError)):
+                        await connect(w.gateways["dc2"], context, name)
+
+    uvloop.run(test())

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+LOCAL_PROTOCOLS = ("consul/raft", "consul/raft-forwarding", "consul/rpc-gossip")
+"""ALPN names of the server port that never pass a mesh gateway. Gateways and servers refuse them (ADR 7)."""
+
 
 def server_name(datacenter: str, domain: str, node: str = "") -> str:
     """Returns the name of one server in a datacenter, or without `node` the name of any server there."""

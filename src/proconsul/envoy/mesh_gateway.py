@@ -18,6 +18,7 @@ from msgspec import Struct
 
 from proconsul.domain.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.gateway_banner import BANNER_NODE, Banner, banner_node_at
+from proconsul.domain.server_names import LOCAL_PROTOCOLS
 from proconsul.envoy import clusters, listeners
 from proconsul.envoy.assembly import Assembly, Part
 from proconsul.envoy.balancing import balance_cluster
@@ -201,6 +202,11 @@ def _listeners(
             f"mesh_gateway.{route.cluster}", route.cluster, attempts, for_servers=route.for_servers
         )
         chains.append(_chain(route.cluster, route.server_names, proxy))
+    # Servers of Consul would accept Raft, and a service can be registered with a server's address. Envoy
+    # prefers this chain if the client offers any of its protocols.
+    names = [local_names, *(name for route in routes for name in route.server_names)]
+    refusal = listeners.network_filter("direct_response", direct_response_pb2.Config())
+    chains.append(_chain("local-protocols", names, refusal, protocols=LOCAL_PROTOCOLS))
     if remote := [f"*.{BANNER_NODE}.{route.cluster}" for route in routes if route.has_banners]:
         proxy = listeners.tcp_filter("mesh_gateway.banners", "unknown", attempts=2)
         chains.append(_chain("remote-banners", remote, by_name, proxy))
@@ -215,8 +221,10 @@ def _listeners(
     return listeners.gateway_listeners(binds, "mesh_gateway", chains)
 
 
-def _chain(name: str, server_names: Sequence[str], *filters: object) -> bytes:
-    match = {"server_names": server_names}
+def _chain(
+    name: str, server_names: Sequence[str], *filters: object, protocols: Sequence[str] = ()
+) -> bytes:
+    match = {"server_names": server_names, "application_protocols": protocols}
     return encode(
         listener_components_pb2.FilterChain(name=name, filter_chain_match=match, filters=filters)
     )

@@ -20,7 +20,7 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
-from proconsul.domain.server_names import is_server_name, server_name
+from proconsul.domain.server_names import LOCAL_PROTOCOLS, is_server_name, server_name
 from proconsul.net.buffer import StreamError
 from proconsul.net.stream import PeerInfo, PushStream
 from proconsul.net.tcp import TcpStream
@@ -44,7 +44,8 @@ from proconsul.util.address import host_port
 log = logging.getLogger("proconsul.rpc")
 
 TYPE_BYTE_MAX = 9
-ALPN_NAMES = tuple(purpose.alpn for purpose in Purpose)
+ALPN_NAMES = tuple(purpose.alpn for purpose in Purpose if purpose.alpn not in LOCAL_PROTOCOLS)
+"""Native TLS is all that a mesh gateway can pass on. Raft always begins with a type byte."""
 _BY_ALPN = {purpose.alpn: purpose for purpose in Purpose}
 _BY_TYPE_BYTE = {p.type_byte: p for p in Purpose if p.type_byte is not None}
 

@@ -76,6 +76,7 @@ def server_names(resources: ResourceSet) -> dict[str, str]:
     return {
         name: chain["filters"][0]["typed_config"].get("cluster", BY_NAME)
         for chain in listener.get("filter_chains", ())
+        if "application_protocols" not in chain["filter_chain_match"]
         for name in chain["filter_chain_match"]["server_names"]
     }
 

@@ -16,7 +16,7 @@ from proconsul.net.stream import PushStream, StreamError
 from proconsul.net.tcp import TcpStream, connect
 from proconsul.net.tls import client_handshake
 from proconsul.net.tls_config import TlsConfig, TlsContexts
-from proconsul.net.tls_errors import TlsClientCertificateError
+from proconsul.net.tls_errors import TlsClientCertificateError, TlsError
 from proconsul.rpc.connection import RpcClientStream
 from proconsul.rpc.dialer import Destination, HopError, Purpose
 from proconsul.rpc.direct_dialer import DirectDialer
@@ -56,7 +56,7 @@ async def is_closed(stream: PushStream) -> bool:
         await stream.aclose()
 
 
-@pytest.mark.parametrize(("purpose", "tag"), TAGS)
+@pytest.mark.parametrize(("purpose", "tag"), TAGS[1:])
 def test_native_tls_goes_by_alpn(authority: TestAuthority, purpose: Purpose, tag: bytes) -> None:
     async def test() -> None:
         server = contexts(authority.server("s1", "dc1"))
@@ -215,9 +215,6 @@ def test_native_tls_always_demands_a_certificate(authority: TestAuthority) -> No
 @pytest.mark.parametrize(
     ("node", "datacenter", "purpose", "allowed"),
     [
-        ("s2", "dc1", Purpose.RAFT, True),
-        ("s2", "dc2", Purpose.RAFT, False),
-        ("", "dc1", Purpose.RAFT, False),
         ("s2", "dc2", Purpose.WAN_GOSSIP_PACKET, True),
         ("", "dc2", Purpose.WAN_GOSSIP_PACKET, False),
         ("", "dc2", Purpose.WAN_GOSSIP_STREAM, False),
@@ -396,5 +393,18 @@ def test_calls_of_a_lost_connection_end_a_few_at_a_time() -> None:
                     await asyncio.sleep(0)
                     most, before = max(most, service.cancelled - before), service.cancelled
         assert most < calls // 2
+
+    run(test)
+
+
+@pytest.mark.parametrize("purpose", [Purpose.RAFT, Purpose.RPC_GOSSIP])
+def test_even_a_server_cannot_speak_raft_in_the_form_that_passes_gateways(
+    authority: TestAuthority, purpose: Purpose
+) -> None:
+    async def test() -> None:
+        dialer = NativeDialer(contexts(authority.server("s2", "dc1")))
+        async with Service().listening(contexts(authority.server("s1", "dc1"))) as listener:
+            with pytest.raises(TlsError):
+                await dialer.dial(at(listener), purpose, soon())
 
     run(test)
