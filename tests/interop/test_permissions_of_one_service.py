@@ -91,6 +91,43 @@ def test_an_agent_registers_a_mesh_gateway_only_under_the_name_of_one(agent: Age
     until(lambda: len(call_json(agent, "GET", "/v1/catalog/service/edge")) == 2)
 
 
+def test_a_sidecar_inherits_raw_envoy_configuration_but_cannot_bring_its_own(
+    agent: AgentProcess,
+) -> None:
+    identity = {"ServiceIdentities": [{"ServiceName": "app"}]}
+    secret = call_json(agent, "PUT", "/v1/acl/token", identity)["SecretID"]
+    path, upstream = "/v1/agent/service/register", {"DestinationName": "db", "LocalBindPort": 9}
+
+    def with_sidecar(**proxy: Any) -> dict[str, Any]:
+        return {"Name": "app", "Port": 1, "Connect": {"sidecar_service": {"Proxy": proxy}}}
+
+    raw = {"envoy_listener_json": "{}"}
+    entry = {"Kind": "service-defaults", "Name": "app", "upstream_config": [{"defaults": [raw]}]}
+    for target, body in (
+        ("/v1/config", entry),
+        (path, with_sidecar(config={"EnvoyPublicListenerJSON": "{}"})),
+        (path, with_sidecar(upstreams=[{**upstream, "config": raw}])),
+        (
+            path,
+            {
+                "Kind": "ingress-gateway",
+                "Name": "app",
+                "Proxy": {"Config": {"envoy_tracing_json": "{}"}},
+            },
+        ),
+    ):
+        status, _, text = call(agent, "PUT", target, body, secret)
+        assert (status, "Missing mesh:write" in text) == (403, True), text
+    assert "app" not in call_json(agent, "GET", "/v1/agent/services")
+    call_json(agent, "PUT", "/v1/config", entry)
+    assert call(agent, "PUT", path, with_sidecar(upstreams=[upstream]), secret)[0] == 200
+    until(
+        lambda: (
+            "envoy_listener_json" in call(agent, "GET", "/v1/catalog/connect/app", None, secret)[2]
+        )
+    )
+
+
 def test_a_misspelt_resource_is_reported(
     agent: AgentProcess, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -12,6 +12,10 @@ from proconsul.acl.resolver import ENTRIES_MAX, ROOTS, RootDeniedError, TokenRes
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer, agent_master
+from proconsul.domain.acl.raw_envoy import (
+    authorize_raw_settings,
+    raw_settings_of,
+)
 from proconsul.domain.catalog import (
     CONNECT_PROXY,
     HealthCheck,
@@ -180,6 +184,8 @@ class Access:
         for name in names:
             if not authorizer.service_write(name):
                 raise _missing("service", name)
+        approved = raw_settings_of(existing.proxy) if existing else ()
+        authorize_raw_settings(authorizer, raw_settings_of(service.proxy), approved)
         for check_id in check_ids:
             self._authorize_check_id(authorizer, check_id, service_id)
 

@@ -29,5 +29,5 @@ def missing_permission(error: ProconsulError, token: str, whose: str, permission
     if errors.ACL_NOT_FOUND in str(error):
         return f"{whose} does not exist, not yet or not any more"
     if "mesh:write" in str(error):
-        return f"{whose} lacks mesh:write, which a mesh gateway with this name needs"
+        return f"{whose} lacks mesh:write{str(error).partition('mesh:write')[2]}"
     return f"{whose} lacks {permission}"

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Iterator
 from typing import Any
 from urllib.parse import urlsplit
@@ -100,8 +101,14 @@ def _objects(settings: Settings, name: str) -> list[dict[str, Any]]:
 def _sinks(settings: Settings) -> Iterator[dict[str, Any]]:
     for name, kind in (("envoy_statsd_url", "statsd"), ("envoy_dogstatsd_url", "dog_statsd")):
         if text := settings.text(name):
-            config = {"address": _sink_address(os.path.expandvars(text), name)}
+            config = {"address": _sink_address(_expanded(text), name)}
             yield translated({"name": f"envoy.stat_sinks.{kind}", "config": config})
+
+
+def _expanded(url: str) -> str:
+    """Expands a whole URL or `HOST_IP`, as Consul does. In a host name, others would leak through DNS."""
+    variable = r"\A\$\{?\w+\}?\Z|\$HOST_IP\b|\$\{HOST_IP\}"
+    return re.sub(variable, lambda found: os.path.expandvars(found[0]), url)
 
 
 def _sink_address(url: str, name: str) -> Any:

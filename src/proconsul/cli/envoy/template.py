@@ -60,9 +60,9 @@ def _fields(bootstrap: Bootstrap, usual: Mapping[str, Any]) -> dict[str, Any]:
         "AgentPort": str(agent.port or ""),
         "AgentTLS": agent.tls,
         "AgentSocket": agent.socket_path,
-        "AgentCAPEM": json.dumps(bootstrap.ca_pem)[1:-1],
-        "ProxyCluster": bootstrap.cluster,
-        "ProxyID": bootstrap.proxy_id,
+        "AgentCAPEM": _escaped(bootstrap.ca_pem),
+        "ProxyCluster": _escaped(bootstrap.cluster),
+        "ProxyID": _escaped(bootstrap.proxy_id),
         "AdminAccessLogPath": bootstrap.admin_access_log,
         "AdminAccessLogConfig": [json.dumps(log) for log in usual["admin"]["access_log"]],
         "AdminBindAddress": bootstrap.admin[0],
@@ -73,16 +73,21 @@ def _fields(bootstrap: Bootstrap, usual: Mapping[str, Any]) -> dict[str, Any]:
         "StaticListenersJSON": ",".join(map(json.dumps, static.get("listeners", ()))),
         "StatsSinksJSON": section("stats_sinks"),
         "StatsConfigJSON": section("stats_config"),
-        "StatsFlushInterval": usual.get("stats_flush_interval", ""),
+        "StatsFlushInterval": _escaped(usual.get("stats_flush_interval", "")),
         "TracingConfigJSON": section("tracing"),
         "Namespace": "",
         "Partition": "",
         "NodeName": "",
         "StaticSecretsJSON": "",
-        "ProxySourceService": bootstrap.service,
+        "ProxySourceService": _escaped(bootstrap.service),
         "Datacenter": bootstrap.datacenter,
         "EnvoyVersion": bootstrap.envoy_version,
     }
+
+
+def _escaped(text: str) -> str:
+    """Keeps a value from a registration inside its JSON string, where it cannot add configuration."""
+    return json.dumps(text)[1:-1]
 
 
 def _field(fields: Mapping[str, Any], name: str) -> Any:

@@ -14,6 +14,9 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.acl.raw_envoy import (
+    RawSetting,
+)
 from proconsul.domain.base import GoStruct, Uint64
 from proconsul.domain.definitions import multierror
 from proconsul.domain.errors import DomainError
@@ -98,6 +101,10 @@ class ConfigEntry(_LastFields, frozen=True, gc=False):
         """Returns True if the token may write the entry. It must be able to read the related services."""
         others = self.related_services() - {self.name}
         return authorizer.service_write(self.name) and all(map(authorizer.service_read, others))
+
+    def raw_envoy_settings(self) -> Iterator[RawSetting]:
+        """Yields the settings that only a token with `mesh:write` may add or change."""
+        return iter(())
 
     def related_services(self) -> set[str]:
         """Returns the services whose discovery chains this entry leads to."""

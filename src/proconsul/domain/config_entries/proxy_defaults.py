@@ -11,6 +11,10 @@ from typing_extensions import override
 
 from proconsul.domain.access_logs import AccessLogs
 from proconsul.domain.acl.authorizer import Authorizer
+from proconsul.domain.acl.raw_envoy import (
+    RawSetting,
+    raw_settings,
+)
 from proconsul.domain.catalog import (
     EnvoyExtension,
     ExposeConfig,
@@ -68,6 +72,10 @@ class ProxyConfigEntry(ConfigEntry, frozen=True, gc=False):
     @override
     def can_read(self, authorizer: Authorizer) -> bool:
         return True
+
+    @override
+    def raw_envoy_settings(self) -> Iterator[RawSetting]:
+        return raw_settings(self.config, logs=self.access_logs, extensions=self.envoy_extensions)
 
     @override
     def can_write(self, authorizer: Authorizer) -> bool:

@@ -9,6 +9,10 @@ from msgspec import UNSET, UnsetType, field
 from msgspec.structs import replace
 from typing_extensions import override
 
+from proconsul.domain.acl.raw_envoy import (
+    RawSetting,
+    raw_settings,
+)
 from proconsul.domain.base import Int64
 from proconsul.domain.catalog import (
     EnvoyExtension,
@@ -19,7 +23,11 @@ from proconsul.domain.catalog import (
 from proconsul.domain.config_entries.destination import DestinationConfig
 from proconsul.domain.config_entries.entry import ConfigEntry, unset_if_empty
 from proconsul.domain.config_entries.proxy_defaults import ProxyConfigEntry, default_protocol
-from proconsul.domain.config_entries.upstream_config import UpstreamConfiguration, balance_problems
+from proconsul.domain.config_entries.upstream_config import (
+    UpstreamConfiguration,
+    as_config,
+    balance_problems,
+)
 from proconsul.domain.fields import Kept, Tag, ToJson
 from proconsul.domain.json_view import object_view
 from proconsul.domain.levels import Level
@@ -95,6 +103,12 @@ class ServiceConfigEntry(ConfigEntry, frozen=True, gc=False):
                 yield "a Destination must have the name of a service, and not a wildcard"
         if self.upstream_config:
             yield from self.upstream_config.problems()
+
+    @override
+    def raw_envoy_settings(self) -> Iterator[RawSetting]:
+        central = self.upstream_config or UpstreamConfiguration()
+        upstreams = filter(None, (central.defaults, *(central.overrides or ())))
+        return raw_settings(*map(as_config, upstreams), extensions=self.envoy_extensions)
 
     @override
     def linked_names(self) -> Iterator[tuple[str, str]]:

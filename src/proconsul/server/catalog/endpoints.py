@@ -72,7 +72,7 @@ class Catalog:
             request = prepared_registration(request)
             if not call.authorizer.is_unrestricted():
                 await self._context.settled(MessageType.REGISTER, request)
-            authorize_register(request, call.authorizer, self._context.store.catalog)
+            authorize_register(request, call.authorizer, self._context.store)
             if request.service is not None:
                 refuse_surplus_gateway(request.node, request.service, self._context.store.catalog)
             refuse_repeated_tags(
@@ -84,7 +84,7 @@ class Catalog:
     async def deregister(self, request: c.DeregisterRequest, call: Call) -> Empty:
         if not call.authorizer.is_unrestricted():
             await self._context.settled(MessageType.DEREGISTER, request)
-        authorize_deregister(request, call.authorizer, self._context.store.catalog)
+        authorize_deregister(request, call.authorizer, self._context.store)
         try:
             await self._context.apply(MessageType.DEREGISTER, request)
         except MisspelledCheckError as error:

@@ -8,13 +8,25 @@ permissions.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from proconsul.domain import catalog as c
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.gateways import gateway_denied, needs_existing_gateway
+from proconsul.domain.acl.raw_envoy import (
+    RawSetting,
+    authorize_raw_settings,
+    raw_settings_of,
+)
+from proconsul.domain.config_entries.kinds import (
+    PROXY_CONFIG_GLOBAL,
+    PROXY_DEFAULTS,
+    SERVICE_DEFAULTS,
+)
 from proconsul.domain.errors import PermissionDeniedError
 from proconsul.server.acl.filtering import require
 from proconsul.server.reads import RequestError
-from proconsul.state.catalog.queries import CatalogQueries
+from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower
 
 
@@ -25,8 +37,9 @@ class CatalogPermissions:
     registration repeat the same lookups. Do not keep an instance while the state may change.
     """
 
-    def __init__(self, authorizer: Authorizer, catalog: CatalogQueries) -> None:
-        self._authorizer, self._catalog = authorizer, catalog
+    def __init__(self, authorizer: Authorizer, store: Store) -> None:
+        self._authorizer, self._catalog = authorizer, store.catalog
+        self._entries = store.config_entries
         self._nodes: dict[str, bool] = {}
         self._services: set[str] = set()
 
@@ -70,6 +83,19 @@ class CatalogPermissions:
             service.service, c.MESH_GATEWAY
         ):
             raise gateway_denied(service.service)
+        approved = self._approved_settings(service, stored)
+        authorize_raw_settings(self._authorizer, raw_settings_of(service.proxy), approved)
+
+    def _approved_settings(
+        self, service: c.NodeService, stored: c.NodeService | None
+    ) -> Iterator[RawSetting]:
+        """Agents merge the defaults into a proxy, and repeat it with each check, under its own token."""
+        if stored is not None:
+            yield from raw_settings_of(stored.proxy)
+        name = service.proxy.destination_service_name or service.service
+        for key in ((PROXY_DEFAULTS, PROXY_CONFIG_GLOBAL), (SERVICE_DEFAULTS, name)):
+            if entry := self._entries.get(*key).value:
+                yield from entry.raw_envoy_settings()
 
     def require_check_id(self, node: str, check_id: str, service_id: str) -> None:
         """Requires permission to write the service or node whose check has this ID now.
@@ -87,13 +113,11 @@ class CatalogPermissions:
             require(self.may_write_node(stored.node))
 
 
-def authorize_register(
-    request: c.RegisterRequest, authorizer: Authorizer, catalog: CatalogQueries
-) -> None:
+def authorize_register(request: c.RegisterRequest, authorizer: Authorizer, store: Store) -> None:
     """Requires permissions for all rows that a registration changes. `check` must be in `checks`."""
     if authorizer.is_unrestricted():
         return
-    writer = CatalogPermissions(authorizer, catalog)
+    writer, catalog = CatalogPermissions(authorizer, store), store.catalog
     node = catalog.node_row(request.node)
     if node is None or _changes_node(request, node):
         writer.require_node(request.node, request.id)
@@ -119,20 +143,20 @@ def authorize_register(
 
 
 def authorize_deregister(
-    request: c.DeregisterRequest, authorizer: Authorizer, catalog: CatalogQueries
+    request: c.DeregisterRequest, authorizer: Authorizer, store: Store
 ) -> None:
     """Requires permission to write the node, or the service or check that is removed."""
-    if authorizer.is_unrestricted() or CatalogPermissions(authorizer, catalog).may_write_node(
+    if authorizer.is_unrestricted() or CatalogPermissions(authorizer, store).may_write_node(
         request.node
     ):
         return
     if request.service_id:
-        service = catalog.instance(request.node, request.service_id)
+        service = store.catalog.instance(request.node, request.service_id)
         if service is None:
             raise _missing(f"Unknown service '{request.service_id}'", request.node, authorizer)
         require(authorizer.service_write(service.service))
     elif request.check_id:
-        check = catalog.check(request.node, request.check_id)
+        check = store.catalog.check(request.node, request.check_id)
         if check is None:
             raise _missing(f"Unknown check '{request.check_id}'", request.node, authorizer)
         require(bool(check.service_id) and authorizer.service_write(check.service_name))

@@ -13,6 +13,9 @@ from msgspec.structs import replace
 
 from proconsul.domain import mesh_requests as m
 from proconsul.domain import options as o
+from proconsul.domain.acl.raw_envoy import (
+    authorize_raw_settings,
+)
 from proconsul.domain.bounds import excess_in_entry
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries import messages as ce
@@ -120,6 +123,8 @@ class ConfigEntries:
         for row in (entry, stored):
             if row is not None and not row.can_write(call.authorizer):
                 raise PermissionDeniedError
+        approved = stored.raw_envoy_settings() if stored else ()
+        authorize_raw_settings(call.authorizer, entry.raw_envoy_settings(), approved)
 
     async def delete(
         self, request: ce.ConfigEntryRequest, call: Call

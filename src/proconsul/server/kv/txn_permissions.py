@@ -27,7 +27,7 @@ class TxnPermissions:
     def __init__(self, authorizer: Authorizer, store: Store) -> None:
         self._authorizer, self._store = authorizer, store
         self._unrestricted = authorizer.is_unrestricted()
-        self._writer = CatalogPermissions(authorizer, store.catalog)
+        self._writer = CatalogPermissions(authorizer, store)
         self._written: set[tuple[str, ...]] = set()
         """The rows that earlier operations write. Later ones may read them before they are stored."""
 
