@@ -40,7 +40,12 @@ def call(server: Any, rules: str, method: Method[Any, Any], request: Any) -> Any
 
 
 def write(server: Any, rules: str, entry: Any) -> None:
-    call(server, rules, methods.CONFIG_ENTRY_APPLY, ConfigEntryRequest(op="upsert", entry=entry))
+    call(
+        server,
+        rules,
+        methods.CONFIG_ENTRY_APPLY,
+        ConfigEntryRequest(op="upsert", datacenter="dc1", entry=entry),
+    )
 
 
 def register(server: Any, rules: str, service: c.NodeService) -> None:
