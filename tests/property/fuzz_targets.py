@@ -52,6 +52,7 @@ from proconsul.gossip.core.memberlist import MemberlistConfig
 from proconsul.gossip.core.serf import Serf, SerfConfig
 from proconsul.gossip.core.serf.snapshot import parse_address, replay
 from proconsul.interfaces.http.acl import bodies as acl_bodies
+from proconsul.net.http import syntax
 from proconsul.rpc.grpc import GrpcError
 from proconsul.rpc.yamux.core import SessionCore, YamuxConfig
 from proconsul.server.grpc.messages import decode_request as decode_subscription
@@ -505,6 +506,9 @@ def _text() -> list[Target]:
     body = b'{"server": true, "ports": {"dns": -1}, "retry_join": ["a"], "node_meta": {"a": "b"}}'
     joins = [b"provider=dns name=gw.example type=srv", b"provider=aws tag_key=\"a b\" x='\\u00e4'"]
     return [
+        Target("HTTP head", lambda d: syntax.parse_head(d, ("", 0), 200),
+               [b"PUT /a HTTP/1.1\r\nHost: x\r\nA: b\n c\nContent-Length: 1\r\nConnection: close\r\n\r\n"]),
+        Target("HTTP chunk", syntax.parse_chunk_size, [b"1f;a=b\r\n"]),
         Target("HCL", _text_of(lambda t: parse_text(t, "hcl", "fuzz")), [hcl], (SettingError,)),
         Target("JSON configuration", _text_of(lambda t: parse_text(t, "json", "fuzz")), [body],
                (SettingError,)),

@@ -17,6 +17,7 @@ from proconsul.agent.mesh.auto_encrypt import AutoEncrypt
 from proconsul.config.model import AgentConfig, ListenAddress, Tls
 from proconsul.config.tls import openssl_ciphers
 from proconsul.net import trust
+from proconsul.net.http.tls_listener import ALPN
 from proconsul.net.tls_config import VERSIONS, AutoTls
 from proconsul.util.errors import ConfigError
 
@@ -41,6 +42,7 @@ def https_context(tls: Tls, auto: AutoTls | None = None) -> ssl.SSLContext:
     auto = auto or AutoTls()
     authorities = (*trust.read_authorities(tls.ca_file, tls.ca_path), *auto.ca_pems)
     context = trust.server_context(authorities, verify=tls.verifies_incoming_https)
+    context.set_alpn_protocols(ALPN)
     context.minimum_version = VERSIONS[tls.min_version]
     if ciphers := openssl_ciphers(tls.cipher_suites):
         context.set_ciphers(ciphers)

@@ -65,7 +65,7 @@ def test_small_writes_continue_a_few_at_a_time() -> None:
         connections = [HttpConnection(server) for _ in range(TASKS)]
         for connection in connections:
             connection.connection_made(Mock(asyncio.Transport, get_extra_info=lambda _name: None))
-            connection.data_received(b"PUT / HTTP/1.1\r\nContent-Length: 1\r\n\r\nx")
+            connection.data_received(b"PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
         most = await gate.most_per_iteration()
         for connection in connections:
             connection.connection_lost(None)

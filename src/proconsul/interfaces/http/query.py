@@ -16,6 +16,7 @@ PARAMETERS_MAX = 10_000
 LIST_CHARS_MAX = 1024
 """How much is read of a header that is a list, such as Accept. Real clients send far shorter ones."""
 _BAD_ESCAPE = re.compile(rb"%(?![0-9a-fA-F]{2})")
+_ORIGIN = re.compile(rb"[a-z][a-z0-9+.-]*://[^/?]*", re.IGNORECASE)
 _NO_PARAMS: dict[str, list[str]] = {}
 _UINT64_MAX = (1 << 64) - 1
 
@@ -121,15 +122,12 @@ def parse_bool(text: str) -> bool | None:
 def split_target(target: bytes) -> tuple[bytes, bytes]:
     """Returns the path and the raw query of a request target, which may be in absolute form."""
     if target[:1] != b"/":
-        if target[:7] == b"http://" or target[:8] == b"https://":
-            host_end = target.find(b"/", 8)
-            target = target[host_end:] if host_end >= 0 else b"/"
-        elif target == b"*":
-            return b"*", b""
-        else:
+        if origin := _ORIGIN.match(target):
+            target = target[origin.end() :]
+        elif target != b"*":
             raise HttpError(400, "400 Bad Request")
     path, _, query = target.partition(b"?")
-    return path, query.partition(b"#")[0]
+    return path or b"/", query
 
 
 def decode_path(raw: bytes) -> str:
@@ -155,12 +153,14 @@ def _unquoted(raw: bytes) -> bytes:
 def parse_params(query: bytes) -> dict[str, list[str]]:
     """Returns the query parameters in their order.
 
-    Raises `HttpError`: 500 without text for bad escapes, like Consul, and 400 for too many.
+    Raises `HttpError`: 500 for bad escapes and semicolons, like Consul, and 400 for too many.
     """
     if not query:
         return _NO_PARAMS
     params: dict[str, list[str]] = {}
-    parts = query.replace(b";", b"&").split(b"&")
+    if b";" in query:
+        raise HttpError(500, "invalid semicolon in the query: separate by &, or escape it as %3B")
+    parts = query.split(b"&")
     if len(parts) > PARAMETERS_MAX:
         raise HttpError(400, f"more than {PARAMETERS_MAX} query parameters")
     if b"%" in query and _BAD_ESCAPE.search(query) is not None:

@@ -1,4 +1,4 @@
-"""An HTTP/1.1 server on httptools and uvloop: connections, limits and keep-alive, but no routes.
+"""A server for HTTP/1.1 and HTTP/2: connections, limits and keep-alive, but no routes.
 
 `client` is separate from it, and sends the agent's own requests.
 """

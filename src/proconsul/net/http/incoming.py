@@ -1,32 +1,30 @@
 """The receiving side of an HTTP/1.1 connection. It turns bytes into complete requests, or refuses them.
 
-The parser (llhttp in strict mode) refuses messages whose length is ambiguous, so that they cannot deceive a
-proxy in front. Every message ends at an empty line or after its declared length. `feed` can therefore stop
-there, and leave the bytes of later requests unparsed.
+This module finds where heads, chunks and bodies end, and `syntax` parses them. A request is passed on only
+after the last byte of its body, so a write that was cut off never takes effect.
 """
 
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Callable
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-import httptools
-
+from proconsul.net.http import syntax
 from proconsul.net.http.message import Request, Response, plain_error
+from proconsul.net.http.syntax import BadRequestError
 
 if TYPE_CHECKING:
     from proconsul.net.http.server import HttpServer
 
 log = logging.getLogger("proconsul.http")
 
-CHUNK_BYTES = 16 * 1024
-"""How much is parsed in one call, unless it is a body with a declared length. It may contain thousands of
-headers."""
-_EMPTY_LINE = b"\r\n\r\n"
-_FEED_COST_BYTES = 256
-"""The cost of one call to the parser, expressed in parsed bytes."""
+STEPS_MAX = 256
+"""How many lines and chunks of a body are read in one call."""
+_HEAD_END = re.compile(rb"\n\r?\n")
+_LINE_END = re.compile(rb"\n")
 _TOO_MANY_SPOOLS = "Too many large requests are being received already: try again later"
 
 
@@ -43,37 +41,36 @@ IDLE, HEADERS, BODY = Phase.IDLE, Phase.HEADERS, Phase.BODY
 
 
 class Incoming:
-    """Parses what one client sends. The connection takes `requests` and `refusal` from it."""
+    """Parses what one client sends. The connection takes `complete` and `refusal` from it."""
 
     __slots__ = (
-        "_announced", "_body", "_body_max", "_header_bytes", "_kept", "_left", "_limits",
-        "_parser", "_received", "_request", "_server", "_url", "expects", "peer", "phase",
-        "refusal", "requests",
+        "_body", "_body_max", "_kept", "_left", "_limits", "_partial", "_received", "_request",
+        "_server", "_step", "complete", "expects", "peer", "phase", "refusal",
     )  # fmt: skip
 
     def __init__(self, server: HttpServer, kept: Callable[[OSError | None], None]) -> None:
         """`kept` is called after each part of a spooled body was written, with the error if that failed."""
         self._server, self._limits, self._kept = server, server.limits, kept
         self.peer = ("", 0)
-        self._parser: Any = httptools.HttpRequestParser(self)
         self.phase = Phase.IDLE
-        self.requests: list[Request] = []
-        """Complete requests in order. Usually one at most, because `feed` stops after it."""
+        self.complete: Request | None = None
+        """The request that is ready to be answered. Nothing more is parsed until it is taken."""
         self.refusal: Response | None = None
-        """The response to the request after `requests`. It ends the connection."""
+        """The response to a request that cannot be received. It ends the connection."""
         self.expects = False
         """True if the client waits for `100 Continue` before it sends the body."""
         self._request: Request | None = None
-        self._announced: list[tuple[bytes, bytes]] = []
-        self._url = b""
-        self._header_bytes = 0
+        self._step: Callable[[Incoming, bytes, int], int] = Incoming._read_head
+        """Reads the next part of the message from an offset, and returns the new offset."""
+        self._partial = bytearray()
+        """The beginning of a head or a line whose end has not arrived."""
         self._body: bytes | bytearray = b""
         self._body_max = 0
         """The limit for the current request's body, in bytes."""
         self._received = 0
         """How many bytes of the body have arrived, including those in a file."""
         self._left = 0
-        """How many bytes of a body with declared length are missing."""
+        """How many bytes of the body or of its current chunk are missing."""
 
     @property
     def held(self) -> int:
@@ -94,41 +91,19 @@ class Incoming:
         """
         if self._request is not None and self.stalled:
             return start
-        at, size, cost = start, len(data), 0
-        while at < size and cost < CHUNK_BYTES and not self.requests and self.refusal is None:
-            end = min(size, at + self._left) if self._left else self._end(data, at)
-            self._parse(data if end - at == size else memoryview(data)[at:end])
-            cost += end - at + _FEED_COST_BYTES
-            at = end
+        at, steps = start, STEPS_MAX
+        try:
+            while at < len(data) and steps and self.complete is None and self.refusal is None:
+                at, steps = self._step(self, data, at), steps - 1
+        except BadRequestError as error:
+            self.phase = BODY  # the client may still be sending
+            self.refuse(plain_error(error.status, str(error)))
         return at
 
-    @staticmethod
-    def _end(data: bytes, start: int) -> int:
-        """Returns where parsing must stop so that at most one request is complete."""
-        size, most = len(data), start + CHUNK_BYTES
-        end = data.find(_EMPTY_LINE, start, most) + 4
-        if end == size:
-            return end
-        if end > 3 and (size > most or data.find(_EMPTY_LINE, end) >= 0):
-            return end
-        return min(size, most)
-
-    def _parse(self, data: bytes | memoryview) -> None:
-        try:
-            self._parser.feed_data(data)
-        except httptools.HttpParserUpgrade:
-            # A client that offers an upgrade gets a normal HTTP/1.1 response. What follows in the stream may
-            # be another protocol, so this request is the last.
-            if self.requests:
-                self.requests[-1].keep_alive = False
-            else:
-                self.refuse(plain_error(400))
-        except httptools.HttpParserError:
-            self.refuse(plain_error(400))
-        if self.phase is HEADERS:
-            self._header_bytes += len(data)
-            if self._header_bytes > self._limits.header_bytes_max:
-                self.refuse(plain_error(431))
+    def end(self) -> None:
+        """Reports that the client has closed its side, and that all its bytes were fed."""
+        if self.phase is not IDLE:
+            self.refuse(plain_error(400, "400 Bad Request: the request is incomplete"))
 
     def refuse(self, response: Response) -> None:
         """Stops receiving. `response` is the last response."""
@@ -141,55 +116,93 @@ class Incoming:
         forget(self._request)
         self._request = None
         self._body = b""
-        self._left = 0
+        self._partial.clear()
 
     def close(self) -> None:
-        """Breaks the reference cycles with the parser and the connection. `feed` must not follow."""
+        """Breaks the reference cycle with the connection. `feed` must not follow."""
         self.drop()
-        self._parser, self._kept = None, lambda _: None
+        self._kept = lambda _: None
 
-    # -- called by the parser
+    # -- the parts of a message
 
-    def on_message_begin(self) -> None:
-        self.phase = HEADERS
-        self._url = b""
-        self._announced = []
-        self._header_bytes = 0
+    def _read_head(self, data: bytes, at: int) -> int:
+        if not self._partial and data[at] in b"\r\n":  # old clients send these after a body
+            return at + 1
+        is_first, self.phase = not self._partial, HEADERS
+        head, at = self._read_until(_HEAD_END, data, at)
+        if not head:
+            if is_first and (b"\n" in self._partial or not self._partial[:1].isalpha()):
+                # The client of another protocol, such as TLS, should not wait for the timeout.
+                syntax.match_request_line(bytes(self._partial))
+            return at
+        request = self._request = syntax.parse_head(head, self.peer, self._limits.headers_max)
+        if request.content_length > 0 or b"transfer-encoding" in request.headers:
+            self._announce_body(request)
+        else:
+            self._finish()
+        return at
 
-    def on_url(self, url: bytes) -> None:
-        self._url = self._url + url if self._url else url
+    def _read_content(self, data: bytes, at: int) -> int:
+        request, content = self._request, data[at : at + self._left]
+        assert request is not None
+        self._left -= len(content)
+        self._keep(request, content)
+        if not self._left and request.content_length < 0:
+            self._step = Incoming._read_chunk_end
+        elif not self._left:
+            self._finish()
+        return at + len(content)
 
-    def on_header(self, name: bytes, value: bytes) -> None:
-        if len(self._announced) <= self._limits.headers_max:
-            self._announced.append((name, value))
+    def _read_chunk_size(self, data: bytes, at: int) -> int:
+        line, at = self._read_until(_LINE_END, data, at)
+        if line:
+            self._left = syntax.parse_chunk_size(line)
+            self._step = Incoming._read_content if self._left else Incoming._read_trailers
+            if not self._left:
+                self._partial += b"\n"  # so that trailers end like a head, even if there are none
+        return at
 
-    def on_headers_complete(self) -> None:
-        parser, limits = self._parser, self._limits
-        request = Request(parser.get_method().decode("ascii"), self._url, self.peer)
-        request.keep_alive = parser.should_keep_alive()
-        self._request = request
-        self.phase = BODY
-        size, headers = len(self._url), request.headers
-        for name, value in self._announced:
-            size += len(name) + len(value) + 4
-            headers.setdefault(name.lower(), value)
-        if size > limits.header_bytes_max or len(self._announced) > limits.headers_max:
-            self.refuse(plain_error(431))
-            return
-        length = headers.get(b"content-length")
-        if length is not None:
-            request.content_length = int(length)
-        if request.content_length > 0 or b"transfer-encoding" in headers:
-            expects = headers.get(b"expect", b"").lower() == b"100-continue"
-            self._announce_body(request, expects=expects)
+    def _read_chunk_end(self, data: bytes, at: int) -> int:
+        line, at = self._read_until(_LINE_END, data, at)
+        if line == b"\r\n":
+            self._step = Incoming._read_chunk_size
+        elif line:
+            raise BadRequestError("a chunk does not end with CRLF after its declared size")
+        return at
 
-    def on_body(self, body: bytes) -> None:
-        request = self._request
-        if request is None:  # it was refused
-            return
+    def _read_trailers(self, data: bytes, at: int) -> int:
+        trailers, at = self._read_until(_HEAD_END, data, at)
+        if trailers:
+            if not trailers.endswith(b"\r\n"):
+                raise BadRequestError("a chunked body must end with CRLF")
+            syntax.parse_fields(trailers[1:], self._limits.headers_max)
+            self._finish()
+        return at
+
+    def _read_until(self, end: re.Pattern[bytes], data: bytes, at: int) -> tuple[bytes, int]:
+        """Returns the bytes up to and including `end`, or b"" if that has not arrived, and the new offset."""
+        partial, limit = self._partial, self._limits.header_bytes_max
+        if not partial and (found := end.search(data, at, at + limit)):
+            return data[at : found.end()], found.end()
+        known = len(partial)
+        partial += data[at : at + limit - known]
+        if found := end.search(partial, max(known - 2, 0)):
+            self._partial = bytearray()
+            return bytes(partial[: found.end()]), at + found.end() - known
+        if len(partial) >= limit:
+            raise BadRequestError(f"more than {limit} bytes", 431)
+        return b"", len(data)
+
+    def _finish(self) -> None:
+        request, self._request = self._request, None
+        self.phase, self._step, self.complete = IDLE, Incoming._read_head, request
+        if request is not None and self._body:
+            request.body, self._body = bytes(self._body), b""
+
+    # -- bodies
+
+    def _keep(self, request: Request, body: bytes) -> None:
         self._received += len(body)
-        if self._left:
-            self._left -= len(body)
         if self._received > self._body_max:
             self.refuse(plain_error(413))
         elif request.spool is not None:
@@ -201,19 +214,8 @@ class Incoming:
                 self._body = bytearray(self._body)
             self._body += body
 
-    def on_message_complete(self) -> None:
-        request, self._request = self._request, None
-        self.phase = IDLE
-        if request is None or self.refusal is not None:
-            return
-        if self._body:
-            request.body = bytes(self._body)
-            self._body = b""
-        self.requests.append(request)
-
-    # -- bodies
-
-    def _announce_body(self, request: Request, *, expects: bool) -> None:
+    def _announce_body(self, request: Request) -> None:
+        self.phase = BODY
         spools, admit = self._server.spools, self._server.admit
         spooled = spools is not None and spools(request)
         refusal = admit(request) if admit is not None else None
@@ -228,7 +230,8 @@ class Incoming:
             return
         self._received = 0
         self._left = max(request.content_length, 0)
-        self.expects = expects
+        self._step = Incoming._read_content if self._left else Incoming._read_chunk_size
+        self.expects = bool(request.headers.get(b"expect"))
 
     def _open_spool(self, request: Request) -> Response | None:
         """Keeps the body in a file. Returns a response if that is not possible."""

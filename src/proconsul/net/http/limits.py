@@ -26,6 +26,10 @@ class HttpLimits(Struct, frozen=True):
     connections_max: int = 16_384
     connections_per_client_max: int = defaults.HTTP_CONNS_PER_CLIENT_MAX
     """0 or less means no limit."""
+    streams_max: int = 250
+    """Concurrent requests on one HTTP/2 connection, as in Go."""
+    streams_bytes_max: int = 512 << 20
+    """The requests of all HTTP/2 connections together, without their bodies. One client may use half."""
     header_timeout_s: float = 10.0
     """From the first byte of a request to the end of its headers."""
     body_timeout_s: float = 60.0

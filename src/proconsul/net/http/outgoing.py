@@ -128,7 +128,7 @@ class Outgoing:
         finally:
             if (close := getattr(response.stream, "aclose", None)) is not None:
                 await close()
-        if not old:
+        if not old and request.method != "HEAD":
             self.write(b"0\r\n\r\n")
 
 

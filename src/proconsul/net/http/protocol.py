@@ -65,10 +65,13 @@ class HttpConnection(asyncio.Protocol):
         "_unread",
         "_waiters",
         "deadline",
+        "is_stream",
     )  # fmt: skip
 
-    def __init__(self, server: HttpServer) -> None:
+    def __init__(self, server: HttpServer, *, is_stream: bool = False) -> None:
         self._server = server
+        self.is_stream = is_stream
+        """True if the transport is a stream of HTTP/2. The limits then count its connection instead."""
         self._incoming: Incoming
         """Made in `connection_made`, because only `connection_lost` breaks its cycles."""
         self._outgoing = Outgoing(server)
@@ -123,7 +126,7 @@ class HttpConnection(asyncio.Protocol):
             self._incoming.peer = (name[0], name[1])
         self.deadline = self._server.now() + self._server.limits.idle_timeout_s
         if (refusal := self._server.connection_opened(self)) is not None:
-            self._send(refusal, None)
+            self.refuse(refusal)
 
     @override
     def connection_lost(self, error: Exception | None) -> None:
@@ -131,6 +134,7 @@ class HttpConnection(asyncio.Protocol):
         self._drop_received()
         self._incoming.close()
         self._outgoing.lost()
+        self._server.sent(self)
         self._server.connection_closed(self)
         (self._responder or self).remove_waiter(self)
 
@@ -150,9 +154,10 @@ class HttpConnection(asyncio.Protocol):
         self._eof = True
         if self._task is not None or self._batched:
             self.deadline = self._server.now() + self._server.limits.half_close_grace_s
-        elif not self._busy and not self._chunks and not self._incoming.requests:
-            self._closing = True
-            return False
+        elif self._closing:
+            return self._busy
+        elif not self._busy and not self._chunks:
+            self._proceed()
         return True
 
     @override
@@ -178,7 +183,7 @@ class HttpConnection(asyncio.Protocol):
         if not (self._task or self._chunks or self._batched or self._outgoing.busy):
             batcher, incoming = self._server.batcher, self._incoming
             is_read = data.startswith(b"GET ") and len(data) <= REQUEST_BYTES_MAX
-            if is_read and batcher and incoming.phase is IDLE and not incoming.requests:
+            if is_read and batcher and incoming.phase is IDLE:
                 self._batched, self.deadline = data, math.inf
                 batcher.add(self, data)
                 return
@@ -249,7 +254,7 @@ class HttpConnection(asyncio.Protocol):
             self._discard_more()
         elif self._busy:
             return
-        elif self._chunks and not self._incoming.requests:
+        elif self._chunks:
             chunk, start = self._chunks.pop(0), self._at
             self._unread -= len(chunk) + CHUNK_COST_BYTES
             self._at = 0
@@ -266,8 +271,7 @@ class HttpConnection(asyncio.Protocol):
         end = incoming.feed(data, start)
         if end < len(data):
             self._put_back(data, end)
-        is_whole = end == len(data) and len(incoming.requests) == 1 and incoming.phase is IDLE
-        if is_alone and is_whole and (request := incoming.requests[0]).keep_alive:
+        if is_alone and end == len(data) and (request := incoming.complete) and request.keep_alive:
             request.received, request.copies = data, len(self._waiters)
             if self._waiters:
                 request.sharers = [waiter._incoming.peer for waiter in self._waiters]  # noqa: SLF001 - same class
@@ -287,8 +291,11 @@ class HttpConnection(asyncio.Protocol):
     def _proceed(self) -> None:
         """Answers the next request if it is complete; otherwise waits for the rest."""
         incoming = self._incoming
-        if incoming.requests:
-            self._dispatch(incoming.requests.pop(0))
+        if self._eof and not self._chunks:
+            incoming.end()
+        if (request := incoming.complete) is not None:
+            incoming.complete = None
+            self._dispatch(request)
         elif incoming.refusal is not None:
             self._send(incoming.refusal, None)
         elif self._chunks:
@@ -414,7 +421,7 @@ class HttpConnection(asyncio.Protocol):
             self._close()
             return
         self._limit_time()
-        if self._chunks or self._incoming.requests or self._incoming.refusal is not None:
+        if self._chunks or self._incoming.refusal is not None:
             self._continue_later()
         elif self._eof:
             self._close()
@@ -462,16 +469,16 @@ class HttpConnection(asyncio.Protocol):
 
     def _drop_received(self) -> None:
         """Forgets requests that will not be answered."""
-        incoming = self._incoming
-        for request in incoming.requests:
-            forget(request)
-        incoming.requests.clear()
-        incoming.drop()
+        self._incoming.drop()
         self._chunks.clear()
         self._at = self._unread = 0
         if self._counted:
             self._counted = False
             self._server.receiving(self, 0)
+
+    def refuse(self, response: Response) -> None:
+        """Sends `response` without reading a request, and closes the connection."""
+        self._send(response, None)
 
     def evict(self) -> None:
         """Drops this client's unanswered requests, because the server uses too much memory."""

@@ -12,6 +12,7 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
+from typing import TYPE_CHECKING
 
 from proconsul.net.http.batching import BatchPolicy, GetBatcher
 from proconsul.net.http.limits import HttpLimits
@@ -19,11 +20,16 @@ from proconsul.net.http.message import Request, Response
 from proconsul.net.http.protocol import Admit, HttpConnection, RequestHandler
 from proconsul.net.http.spool import Spools
 from proconsul.net.http.tls_listener import TlsListener
+from proconsul.net.tls import TlsStream
 from proconsul.runtime.budget import ByteBudget
 from proconsul.runtime.scheduler import running_scheduler
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.time_limit import wait_for_event
+from proconsul.runtime.workers import load
 from proconsul.telemetry.metrics import Metrics
+
+if TYPE_CHECKING:
+    from proconsul.net.http.streams import StreamSession
 
 log = logging.getLogger("proconsul.http")
 
@@ -66,7 +72,11 @@ class HttpServer:
         self._listeners: list[asyncio.Server] = []
         self._tls_listeners: list[TlsListener] = []
         self._unix_paths: list[tuple[str, int]] = []
-        self._connections: set[HttpConnection] = set()
+        self._connections: set[HttpConnection | StreamSession] = set()
+        self._streams = 0
+        """How many of `_connections` are streams of HTTP/2."""
+        self.stream_memory = ByteBudget[str](self.limits.streams_bytes_max)
+        """The memory of those streams, by client."""
         self._per_client: Counter[str] = Counter()
         self._received = ByteBudget[HttpConnection](self.limits.received_bytes_max)
         self._in_flight = ByteBudget[HttpConnection](self.limits.received_bytes_max)
@@ -84,7 +94,7 @@ class HttpServer:
     @property
     def connections(self) -> int:
         """The number of open connections."""
-        return len(self._connections)
+        return len(self._connections) - self._streams
 
     async def listen_tcp(
         self,
@@ -96,12 +106,13 @@ class HttpServer:
     ) -> tuple[str, int]:
         """Listens on an address and returns the bound one. Port 0 takes a free one. Raises OSError.
 
-        `tls` returns the context for each new connection.
+        `tls` returns the context for each new connection. Clients may choose HTTP/2 or HTTP/1.1 by ALPN.
         """
         if tls is not None:
             listener = TlsListener(
                 tls,
                 lambda: HttpConnection(self),
+                self._serve_http2,
                 handshake_timeout_s=handshake_timeout_s,
                 pending_max=lambda: self.limits.connections_per_client_max,
             )
@@ -114,6 +125,12 @@ class HttpServer:
         self._listeners.append(server)
         bound = server.sockets[0].getsockname()
         return bound[0], bound[1]
+
+    async def _serve_http2(self, stream: TlsStream) -> None:
+        await load("proconsul.net.http.streams")
+        from proconsul.net.http.streams import StreamSession
+
+        await StreamSession(self, stream).serve()
 
     async def listen_unix(
         self, path: str, *, mode: int | None = None, user: str = "", group: str = ""
@@ -171,13 +188,16 @@ class HttpServer:
             except FileNotFoundError:
                 pass
 
-    def connection_opened(self, connection: HttpConnection) -> Response | None:
+    def connection_opened(self, connection: HttpConnection | StreamSession) -> Response | None:
         """Counts a connection. Returns a response if it is refused."""
         self._connections.add(connection)
         self._idle.clear()
         self._plan_sweep()
+        if connection.is_stream:
+            self._streams += 1
+            return None
         self._per_client[connection.client] += 1
-        if self.closing or len(self._connections) > self.limits.connections_max:
+        if self.closing or self.connections > self.limits.connections_max:
             return Response(503, b"", close=True)
         limit = self.limits.connections_per_client_max
         if connection.client and limit > 0 and self._per_client[connection.client] > limit:
@@ -186,12 +206,12 @@ class HttpServer:
             return Response(429, _TOO_MANY, b"Content-Type: text/plain\r\n", close=True)
         return None
 
-    def connection_closed(self, connection: HttpConnection) -> None:
+    def connection_closed(self, connection: HttpConnection | StreamSession) -> None:
         """Reverts `connection_opened`."""
         self._connections.discard(connection)
-        self._unsent.release(connection)
-        left = self._per_client[connection.client] - 1
-        if left:
+        if connection.is_stream:
+            self._streams -= 1
+        elif left := self._per_client[connection.client] - 1:
             self._per_client[connection.client] = left
         else:
             del self._per_client[connection.client]
@@ -236,7 +256,7 @@ class HttpServer:
             slowest.abort()
 
     def sent(self, connection: HttpConnection) -> None:
-        """Reports that the client has received its response."""
+        """Reports that the client has received its response, or is gone."""
         self._unsent.release(connection)
 
     def _dropped(self, what: str) -> None:

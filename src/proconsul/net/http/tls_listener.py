@@ -12,7 +12,7 @@ import logging
 import ssl
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import Any, cast
 
@@ -23,6 +23,8 @@ from proconsul.net.tls import TlsStream, server_handshake
 
 log = logging.getLogger("proconsul.http")
 
+ALPN = ("h2", "http/1.1")
+"""The protocols that a listener's TLS context should offer."""
 LINGER_S = 1.0
 """How long a client may take to close its side. Closing earlier could destroy an unread response."""
 
@@ -34,6 +36,7 @@ class TlsListener:
         self,
         context: Callable[[], ssl.SSLContext],
         serve: Callable[[], asyncio.Protocol],
+        serve_http2: Callable[[TlsStream], Awaitable[None]],
         *,
         handshake_timeout_s: float,
         pending_max: Callable[[], int],
@@ -42,7 +45,7 @@ class TlsListener:
 
         `pending_max` returns how many unfinished handshakes one client may have; 0 or less means no limit.
         """
-        self._context, self._serve = context, serve
+        self._context, self._serve, self._serve_http2 = context, serve, serve_http2
         self._timeout_s, self._pending_max = handshake_timeout_s, pending_max
         self._pending = Counter[str]()
         """The number of connections whose handshake has not ended, by client."""
@@ -50,7 +53,11 @@ class TlsListener:
         self.server = TcpServer(self._handle, name="https", max_connections=sys.maxsize)
 
     async def _handle(self, tcp: TcpStream) -> None:
-        if (tls := await self._handshake(tcp)) is not None:
+        if (tls := await self._handshake(tcp)) is None:
+            return
+        if tls.peer.alpn == "h2":
+            await self._serve_http2(tls)
+        else:
             await _Transport(tcp.transport, tls, self._serve()).run()
 
     async def _handshake(self, tcp: TcpStream) -> TlsStream | None:

@@ -15,7 +15,7 @@ from proconsul.net.http.batching import GetBatcher
 from proconsul.net.http.protocol import HttpConnection
 from proconsul.testing.waiting import until
 
-WAIT = b"GET /wait HTTP/1.1\r\n\r\n"
+WAIT = b"GET /wait HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
 class Client:
@@ -88,7 +88,7 @@ def test_the_others_are_answered_if_the_first_client_hangs_up() -> None:
 def test_a_request_behind_a_shared_one_is_answered_after_it() -> None:
     async def body(world: World, server: HttpServer, _connect: Any) -> None:
         clients = three_clients(server, WAIT)
-        clients[2].connection.data_received(b"GET /next HTTP/1.1\r\n\r\n")
+        clients[2].connection.data_received(b"GET /next HTTP/1.1\r\nHost: x\r\n\r\n")
         await answered(world, clients)
         await until(lambda: clients[2].received.endswith(b"/next|"))
 

@@ -17,7 +17,7 @@ from proconsul.net.http.protocol import LARGE_READ_S, HttpConnection
 from proconsul.runtime.scheduler import SLICE_S
 from proconsul.testing.waiting import until
 
-GET = b"GET /%d HTTP/1.1\r\n\r\n"
+GET = b"GET /%d HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
 @pytest.mark.parametrize(("clients", "pipelined"), [(1, 200), (200, 1), (20, 10)])
@@ -50,7 +50,7 @@ def test_a_client_can_read_why_its_body_is_refused_while_it_still_sends_it() -> 
     async def body(_world: World, _server: HttpServer, connect: Any) -> None:
         reader, writer = await connect()
         client = writer.get_extra_info("socket")
-        writer.write(b"PUT /refuse HTTP/1.1\r\nContent-Length: 5000000\r\n\r\n")
+        writer.write(b"PUT /refuse HTTP/1.1\r\nHost: x\r\nContent-Length: 5000000\r\n\r\n")
         assert (await reader.read()).endswith(b"\r\n\r\nno")
         for _ in range(50):
             writer.write(bytes(100_000))
@@ -72,7 +72,9 @@ def test_refused_bodies_are_discarded_a_few_reads_in_each_loop_iteration() -> No
         connections = [HttpConnection(server) for _ in transports]
         for connection, transport in zip(connections, transports, strict=True):
             connection.connection_made(transport)
-            connection.data_received(b"PUT / HTTP/1.1\r\nContent-Length: 5000000\r\n\r\n")
+            connection.data_received(
+                b"PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 5000000\r\n\r\n"
+            )
         await until(lambda: all(transport.write_eof.called for transport in transports))
         for connection in connections:
             connection.data_received(bytes(256_000))
@@ -91,7 +93,7 @@ def test_refused_bodies_are_discarded_a_few_reads_in_each_loop_iteration() -> No
 def test_who_goes_on_sending_a_refused_body_is_cut_off() -> None:
     async def body(_world: World, server: HttpServer, connect: Any) -> None:
         reader, writer = await connect()
-        writer.write(b"PUT /refuse HTTP/1.1\r\nContent-Length: 5000000\r\n\r\n")
+        writer.write(b"PUT /refuse HTTP/1.1\r\nHost: x\r\nContent-Length: 5000000\r\n\r\n")
         assert await reader.read()
         await until(lambda: server.connections == 0)
 
@@ -101,9 +103,9 @@ def test_who_goes_on_sending_a_refused_body_is_cut_off() -> None:
 def test_requests_behind_one_that_waits_are_bounded_in_bytes() -> None:
     async def body(world: World, server: HttpServer, connect: Any) -> None:
         _, writer = await connect()
-        writer.write(b"GET /wait HTTP/1.1\r\n\r\n")
+        writer.write(b"GET /wait HTTP/1.1\r\nHost: x\r\n\r\n")
         await until(lambda: world.waiting == 1)
-        large = b"PUT /x HTTP/1.1\r\nContent-Length: 8000000\r\n\r\n" + bytes(8_000_000)
+        large = b"PUT /x HTTP/1.1\r\nHost: x\r\nContent-Length: 8000000\r\n\r\n" + bytes(8_000_000)
         writer.write(large * 4)
         (connection,) = server._connections
         await until(lambda: connection._paused_reading)
@@ -122,8 +124,8 @@ def test_all_that_was_sent_ahead_is_answered_in_the_end() -> None:
 
     async def body(world: World, server: HttpServer, connect: Any) -> None:
         reader, writer = await connect()
-        put = b"PUT /%d HTTP/1.1\r\nContent-Length: %d\r\n\r\n"
-        writer.write(b"GET /wait HTTP/1.1\r\n\r\n")
+        put = b"PUT /%d HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n"
+        writer.write(b"GET /wait HTTP/1.1\r\nHost: x\r\n\r\n")
         writer.writelines(put % (number, size) + bytes([number]) * size for number in range(9))
         writer.write_eof()
         await until(lambda: world.waiting == 1)
@@ -139,7 +141,7 @@ def test_all_that_was_sent_ahead_is_answered_in_the_end() -> None:
 
 def test_unfinished_bodies_are_bounded_over_all_connections_and_the_largest_gives_way() -> None:
     async def body(world: World, server: HttpServer, connect: Any) -> None:
-        announced = b"PUT /x HTTP/1.1\r\nContent-Length: 80000\r\n\r\n"
+        announced = b"PUT /x HTTP/1.1\r\nHost: x\r\nContent-Length: 80000\r\n\r\n"
         small, to_small = await connect()
         to_small.write(announced + bytes(20_000))
         await until(lambda: server._received.total >= 20_000)
@@ -160,10 +162,14 @@ def test_unfinished_bodies_are_bounded_over_all_connections_and_the_largest_give
 def test_bodies_of_requests_that_are_being_answered_count_too() -> None:
     async def body(world: World, server: HttpServer, connect: Any) -> None:
         reader, writer = await connect()
-        writer.write(b"PUT /wait HTTP/1.1\r\nContent-Length: 80000\r\n\r\n" + bytes(80_000))
+        writer.write(
+            b"PUT /wait HTTP/1.1\r\nHost: x\r\nContent-Length: 80000\r\n\r\n" + bytes(80_000)
+        )
         await until(lambda: world.waiting == 1)
         other, to_other = await connect()
-        to_other.write(b"PUT /x HTTP/1.1\r\nContent-Length: 90000\r\n\r\n" + bytes(50_000))
+        to_other.write(
+            b"PUT /x HTTP/1.1\r\nHost: x\r\nContent-Length: 90000\r\n\r\n" + bytes(50_000)
+        )
         assert (await other.read()).startswith(b"HTTP/1.1 503 ")
         world.gate.set()
         assert (await response(reader))[1] == b"waited"
@@ -176,8 +182,8 @@ def test_a_connection_whose_requests_were_dropped_ends_with_the_response_in_flig
 
     async def body(world: World, server: HttpServer, connect: Any) -> None:
         reader, writer = await connect()
-        put = b"PUT /x HTTP/1.1\r\nContent-Length: 30000\r\n\r\n" + bytes(30_000)
-        writer.write(b"GET /wait HTTP/1.1\r\n\r\n")
+        put = b"PUT /x HTTP/1.1\r\nHost: x\r\nContent-Length: 30000\r\n\r\n" + bytes(30_000)
+        writer.write(b"GET /wait HTTP/1.1\r\nHost: x\r\n\r\n")
         await until(lambda: world.waiting == 1)
         writer.write(put * 4)
         (connection,) = server._connections
@@ -201,7 +207,9 @@ def test_a_body_sent_in_tiny_chunks_takes_no_more_memory_than_its_bytes() -> Non
         server = HttpServer(handle)
         connection = HttpConnection(server)
         connection.connection_made(Mock(asyncio.Transport, get_extra_info=lambda _name: None))
-        connection.data_received(b"PUT /x HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n")
+        connection.data_received(
+            b"PUT /x HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
+        )
         for _ in range(50):
             connection.data_received(b"1\r\nx\r\n" * 1000)
             await until(lambda: connection._unread == 0)
@@ -217,11 +225,11 @@ def test_a_body_sent_in_tiny_chunks_takes_no_more_memory_than_its_bytes() -> Non
 
 def test_time_limits_hold_for_a_request_that_was_half_sent_behind_another() -> None:
     async def body(world: World, server: HttpServer, connect: Any) -> None:
-        for half in (b"GET / HT", b"PUT / HTTP/1.1\r\nContent-Length: 9\r\n\r\nab"):
+        for half in (b"GET / HT", b"PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\nab"):
             reader, writer = await connect()
             world.gate.clear()
             world.waiting = 0
-            writer.write(b"GET /wait HTTP/1.1\r\n\r\n" + half)
+            writer.write(b"GET /wait HTTP/1.1\r\nHost: x\r\n\r\n" + half)
             await until(lambda: world.waiting == 1)
             world.gate.set()
             assert (await response(reader))[1] == b"waited"
@@ -235,7 +243,7 @@ def test_one_large_response_for_many_clients_is_in_memory_once() -> None:
         for _ in range(5):
             _, writer = await connect()
             writer.transport.pause_reading()
-            writer.write(b"GET /big HTTP/1.1\r\n\r\n")
+            writer.write(b"GET /big HTTP/1.1\r\nHost: x\r\n\r\n")
         await until(lambda: len(server._unsent) == 5)
         assert server._unsent.total == 8 << 20
         for connection in server._connections:
@@ -250,7 +258,7 @@ def test_of_too_many_unread_responses_those_go_that_are_taken_most_slowly() -> N
         async def ask() -> Any:
             reader, writer = await connect()
             writer.transport.pause_reading()
-            writer.write(b"GET /own HTTP/1.1\r\n\r\n")
+            writer.write(b"GET /own HTTP/1.1\r\nHost: x\r\n\r\n")
             return reader, writer
 
         await ask()
@@ -289,10 +297,10 @@ def test_large_responses_arrive_whole_in_chunks_and_in_one_buffer() -> None:
         server = HttpServer(handle)
         host, port = await server.listen_tcp("127.0.0.1", 0)
         reader, writer = await asyncio.open_connection(host, port)
-        writer.write(b"HEAD /portions HTTP/1.1\r\n\r\n")
+        writer.write(b"HEAD /portions HTTP/1.1\r\nHost: x\r\n\r\n")
         assert b"Content-Length: 5000000\r\n" in await reader.readuntil(b"\r\n\r\n")
         for target in (b"/portions", b"/whole"):
-            writer.write(b"GET %b HTTP/1.1\r\n\r\n" % target * 2)
+            writer.write(b"GET %b HTTP/1.1\r\nHost: x\r\n\r\n" % target * 2)
             for _ in range(2):
                 assert (await response(reader))[1] == b"".join(chunks)
         writer.close()

@@ -32,7 +32,7 @@ def test_keep_alive_and_close() -> None:
             assert head.startswith(_OK)
             assert b"Date: " in head
             assert content == target + b"|"
-        writer.write(b"GET /c HTTP/1.1\r\nConnection: close\r\n\r\n")
+        writer.write(b"GET /c HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
         head, _ = await response(reader)
         assert b"Connection: close\r\n" in head
         assert await reader.read() == b""
@@ -53,8 +53,8 @@ def test_http_1_0_closes() -> None:
 def test_pipelining_keeps_order_though_the_first_waits() -> None:
     async def body(world: World, server: HttpServer, connect: Any) -> None:
         reader, writer = await connect()
-        writer.write(b"GET /wait HTTP/1.1\r\n\r\n" + b"".join(
-            b"GET /%d HTTP/1.1\r\n\r\n" % n for n in range(40)
+        writer.write(b"GET /wait HTTP/1.1\r\nHost: x\r\n\r\n" + b"".join(
+            b"GET /%d HTTP/1.1\r\nHost: x\r\n\r\n" % n for n in range(40)
         ))  # fmt: skip
         await until(lambda: world.waiting == 1)
         assert len(world.requests) == 1
@@ -70,7 +70,7 @@ def test_chunked_request_split_at_every_byte() -> None:
     async def body(world: World, server: HttpServer, connect: Any) -> None:
         reader, writer = await connect()
         raw = (
-            b"PUT /c HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n"
+            b"PUT /c HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
             b"3\r\nabc\r\n4;ext=1\r\ndefg\r\n0\r\n\r\n"
         )
         for at in range(len(raw)):
@@ -86,7 +86,9 @@ def test_chunked_request_split_at_every_byte() -> None:
 def test_streamed_response_is_chunked() -> None:
     async def body(world: World, server: HttpServer, connect: Any) -> None:
         reader, writer = await connect()
-        writer.write(b"GET /stream HTTP/1.1\r\n\r\nGET /after HTTP/1.1\r\n\r\n")
+        writer.write(
+            b"GET /stream HTTP/1.1\r\nHost: x\r\n\r\nGET /after HTTP/1.1\r\nHost: x\r\n\r\n"
+        )
         head = await reader.readuntil(b"\r\n\r\n")
         assert b"Transfer-Encoding: chunked" in head
         assert await reader.readexactly(21) == b"3\r\none\r\n3\r\ntwo\r\n0\r\n\r\n"
@@ -98,7 +100,7 @@ def test_streamed_response_is_chunked() -> None:
 def test_head_has_length_but_no_body() -> None:
     async def body(world: World, server: HttpServer, connect: Any) -> None:
         reader, writer = await connect()
-        writer.write(b"HEAD /x HTTP/1.1\r\n\r\nGET /y HTTP/1.1\r\n\r\n")
+        writer.write(b"HEAD /x HTTP/1.1\r\nHost: x\r\n\r\nGET /y HTTP/1.1\r\nHost: x\r\n\r\n")
         head = await reader.readuntil(b"\r\n\r\n")
         assert b"Content-Length: 3\r\n" in head
         assert (await response(reader))[1] == b"/y|"
@@ -110,21 +112,31 @@ def test_head_has_length_but_no_body() -> None:
     ("raw", "status"),
     [
         (b"nonsense\r\n\r\n", b"400 Bad Request"),
-        (b"GET / HTTP/9.9\r\n\r\n", b"400 Bad Request"),
-        (b"GET /" + b"a" * 5000 + b" HTTP/1.1\r\n\r\n", b"431 "),
-        (b"GET / HTTP/1.1\r\nA: " + b"a" * 5000, b"431 "),
-        (b"GET / HTTP/1.1\r\n" + b"A: b\r\n" * 30 + b"\r\n", b"431 "),
-        (b"PUT / HTTP/1.1\r\nContent-Length: 101\r\n\r\n", b"413 Request Entity Too Large"),
+        (b"GET / HTTP/9.9\r\n\r\n", b"505 "),
+        (b"\x16\x03\x01", b"400 Bad Request"),
+        (b"GET /" + b"a" * 5000 + b" HTTP/1.1\r\nHost: x\r\n\r\n", b"431 "),
+        (b"GET / HTTP/1.1\r\nHost: x\r\nA: " + b"a" * 5000, b"431 "),
+        (b"GET / HTTP/1.1\r\nHost: x\r\n" + b"A: b\r\n" * 30 + b"\r\n", b"431 "),
         (
-            b"PUT / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n65\r\n" + b"x" * 101,
+            b"PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 101\r\n\r\n",
             b"413 Request Entity Too Large",
         ),
-        (b"PUT /refuse HTTP/1.1\r\nContent-Length: 5\r\n\r\n", b"413 Request Entity Too Large"),
         (
-            b"PUT / HTTP/1.1\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n",
+            b"PUT / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n65\r\n" + b"x" * 101,
+            b"413 Request Entity Too Large",
+        ),
+        (
+            b"PUT /refuse HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\n",
+            b"413 Request Entity Too Large",
+        ),
+        (
+            b"PUT / HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n",
             b"400 Bad Request",
         ),
-        (b"PUT / HTTP/1.1\r\nContent-Length: 5\r\nContent-Length: 6\r\n\r\n", b"400 Bad Request"),
+        (
+            b"PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\nContent-Length: 6\r\n\r\n",
+            b"400 Bad Request",
+        ),
     ],
 )
 def test_what_is_refused(raw: bytes, status: bytes) -> None:
@@ -142,7 +154,9 @@ def test_what_is_refused(raw: bytes, status: bytes) -> None:
 def test_expect_continue() -> None:
     async def body(world: World, server: HttpServer, connect: Any) -> None:
         reader, writer = await connect()
-        writer.write(b"PUT /x HTTP/1.1\r\nContent-Length: 2\r\nExpect: 100-continue\r\n\r\n")
+        writer.write(
+            b"PUT /x HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\nExpect: 100-continue\r\n\r\n"
+        )
         assert await reader.readuntil(b"\r\n\r\n") == b"HTTP/1.1 100 Continue\r\n\r\n"
         writer.write(b"hi")
         assert (await response(reader))[1] == b"/x|hi"
@@ -150,18 +164,56 @@ def test_expect_continue() -> None:
     serve(body)
 
 
-def test_an_offered_upgrade_is_ignored() -> None:
+def test_an_offered_upgrade_is_ignored_and_the_body_is_kept() -> None:
     async def body(world: World, server: HttpServer, connect: Any) -> None:
         reader, writer = await connect()
-        writer.write(
-            b"GET /x HTTP/1.1\r\nConnection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\n\r\n"
+        offer = (
+            b"PUT /x HTTP/1.1\r\nHost: x\r\nConnection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\n"
         )
-        assert (await response(reader))[1] == b"/x|"
+        writer.write(offer + b"Content-Length: 3\r\n\r\nnew")
+        assert (await response(reader))[1] == b"/x|new"
+        writer.write(offer + b"Transfer-Encoding: chunked\r\n\r\n5\r\nnewer\r\n0\r\n\r\n")
+        assert (await response(reader))[1] == b"/x|newer"
 
     serve(body)
 
 
-@pytest.mark.parametrize("sent", [b"GET / HT", b"PUT / HTTP/1.1\r\nContent-Length: 9\r\n\r\nab"])
+def test_no_request_is_read_after_one_with_two_framings() -> None:
+    async def body(world: World, server: HttpServer, connect: Any) -> None:
+        reader, writer = await connect()
+        writer.write(
+            b"PUT /x HTTP/1.1\r\nHost: x\r\nContent-Length: 46\r\nTransfer-Encoding: chunked\r\n\r\n"
+            b"1\r\na\r\n0\r\n\r\nGET /smuggled HTTP/1.1\r\nHost: x\r\n\r\n"
+        )
+        assert (await reader.read()).endswith(b"/x|a")
+        assert len(world.requests) == 1
+
+    serve(body)
+
+
+@pytest.mark.parametrize(
+    "rest",
+    [
+        b"Content-Length: 3\r\n\r\nnew",
+        b"Transfer-Encoding: chunked\r\n\r\n1\r\nn\r\n2\r\new\r\n0\r\nA: b\r\n\r\n",
+    ],
+)
+def test_a_write_that_is_cut_off_at_any_byte_reaches_no_handler(rest: bytes) -> None:
+    async def body(world: World, server: HttpServer, connect: Any) -> None:
+        raw = b"PUT /x HTTP/1.1\r\nHost: x\r\n" + rest
+        for end in range(1, len(raw)):
+            reader, writer = await connect()
+            writer.write(raw[:end])
+            writer.write_eof()
+            assert (await reader.read()).startswith(b"HTTP/1.1 400 ")
+        assert not world.requests
+
+    serve(body)
+
+
+@pytest.mark.parametrize(
+    "sent", [b"GET / HT", b"PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\nab"]
+)
 def test_slow_senders_are_cut_off(sent: bytes) -> None:
     async def body(world: World, server: HttpServer, connect: Any) -> None:
         reader, writer = await connect()
@@ -183,7 +235,7 @@ def test_a_client_that_does_not_read_is_dropped() -> None:
     async def body(world: World, server: HttpServer, connect: Any) -> None:
         _, writer = await connect()
         writer.transport.pause_reading()
-        writer.write(b"GET /big HTTP/1.1\r\n\r\n" * 3)
+        writer.write(b"GET /big HTTP/1.1\r\nHost: x\r\n\r\n" * 3)
         await until(lambda: len(world.requests) >= 1)
         await until(lambda: server.connections == 0)
         assert len(world.requests) < 3
@@ -194,7 +246,7 @@ def test_a_client_that_does_not_read_is_dropped() -> None:
 def test_disconnect_cancels_the_waiting_request() -> None:
     async def body(world: World, server: HttpServer, connect: Any) -> None:
         _, writer = await connect()
-        writer.write(b"GET /wait HTTP/1.1\r\n\r\n")
+        writer.write(b"GET /wait HTTP/1.1\r\nHost: x\r\n\r\n")
         await until(lambda: world.waiting == 1)
         writer.close()
         await until(lambda: world.cancelled == 1)
@@ -205,13 +257,13 @@ def test_disconnect_cancels_the_waiting_request() -> None:
 def test_half_close_still_gets_the_response() -> None:
     async def body(world: World, server: HttpServer, connect: Any) -> None:
         reader, writer = await connect()
-        writer.write(b"GET /wait HTTP/1.1\r\n\r\n")
+        writer.write(b"GET /wait HTTP/1.1\r\nHost: x\r\n\r\n")
         writer.write_eof()
         await until(lambda: world.waiting == 1)
         world.gate.set()
         assert (await reader.read()).endswith(b"waited")
         again, writer = await connect()
-        writer.write(b"GET /now HTTP/1.1\r\n\r\n")
+        writer.write(b"GET /now HTTP/1.1\r\nHost: x\r\n\r\n")
         writer.write_eof()
         assert (await again.read()).endswith(b"/now|")
 
@@ -222,7 +274,7 @@ def test_failing_handlers_answer_500(caplog: pytest.LogCaptureFixture) -> None:
     async def body(world: World, server: HttpServer, connect: Any) -> None:
         for target in (b"/crash", b"/late-crash"):
             reader, writer = await connect()
-            writer.write(b"GET " + target + b" HTTP/1.1\r\n\r\n")
+            writer.write(b"GET " + target + b" HTTP/1.1\r\nHost: x\r\n\r\n")
             assert (await reader.read()).startswith(b"HTTP/1.1 500 ")
 
     serve(body)
@@ -241,7 +293,7 @@ def test_too_many_connections_of_one_client() -> None:
         kept[0][1].close()
         await until(lambda: server.connections == 1)
         reader, writer = await connect()
-        writer.write(b"GET /x HTTP/1.1\r\n\r\n")
+        writer.write(b"GET /x HTTP/1.1\r\nHost: x\r\n\r\n")
         assert (await response(reader))[1] == b"/x|"
 
     serve(body, connections_per_client_max=2)
@@ -251,7 +303,7 @@ def test_shutdown_ends_waiting_requests_with_a_response() -> None:
     async def body(world: World, server: HttpServer, connect: Any) -> None:
         idle, _ = await connect()
         reader, writer = await connect()
-        writer.write(b"GET /wait HTTP/1.1\r\n\r\n")
+        writer.write(b"GET /wait HTTP/1.1\r\nHost: x\r\n\r\n")
         await until(lambda: world.waiting == 1)
         await server.aclose(0.05)
         assert (await reader.read()).startswith(b"HTTP/1.1 503 ")
@@ -264,7 +316,7 @@ def test_shutdown_ends_waiting_requests_with_a_response() -> None:
 def test_shutdown_lets_requests_finish() -> None:
     async def body(world: World, server: HttpServer, connect: Any) -> None:
         reader, writer = await connect()
-        writer.write(b"GET /wait HTTP/1.1\r\n\r\n")
+        writer.write(b"GET /wait HTTP/1.1\r\nHost: x\r\n\r\n")
         await until(lambda: world.waiting == 1)
         asyncio.get_running_loop().call_later(0.05, world.gate.set)
         await server.aclose(5)
@@ -303,7 +355,7 @@ def test_unix_socket_replaces_a_stale_one_only(tmp_path: Path) -> None:
         await server.listen_unix(str(path), mode=0o600)
         assert os.stat(path).st_mode & 0o777 == 0o600
         reader, writer = await asyncio.open_unix_connection(str(path))
-        writer.write(b"GET /x HTTP/1.1\r\nConnection: close\r\n\r\n")
+        writer.write(b"GET /x HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
         assert (await reader.read()).endswith(b"/x|")
         writer.close()
         await server.aclose(0.1)
@@ -335,7 +387,7 @@ def test_a_client_that_is_gone_immediately_leaves_no_coroutine_behind() -> None:
         connection = HttpConnection(server)
         transport = Mock(asyncio.Transport, get_extra_info=lambda _name: ("127.0.0.1", 1))
         connection.connection_made(transport)
-        connection.data_received(b"GET / HTTP/1.1\r\n\r\n")
+        connection.data_received(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
         connection.connection_lost(None)
         await until(lambda: begun == [True] and len(server.scope) == 0)
         await server.aclose(0)
@@ -365,7 +417,7 @@ def test_only_a_request_that_arrives_whole_and_alone_is_answered_without_parsing
         other = known.replace(b"known", b"other")
         assert await answers(other) == [b"/other|"]
         assert world.requests[-1].received == other
-        put = b"PUT /a HTTP/1.1\r\nContent-Length: %d\r\n\r\n" % len(known)
+        put = b"PUT /a HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(known)
         assert await answers(put, known) == [b"/a|" + known]
         assert await answers(known) == [b"recalled"]
 

@@ -62,7 +62,7 @@ async def response(reader: asyncio.StreamReader) -> tuple[int, bytes]:
 
 
 def announce(size: int) -> bytes:
-    return b"PUT /spool HTTP/1.1\r\nContent-Length: %d\r\n\r\n" % size
+    return b"PUT /spool HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % size
 
 
 def files() -> int:
@@ -82,19 +82,21 @@ def test_a_spooled_body_is_bounded_by_a_limit_of_its_own() -> None:
         writer.write(announce(3_000_000) + b"\x01" * 3_000_000)
         assert await response(reader) == (200, b"spooled 3000000, 3000000")
         chunk = b"186a0\r\n" + b"\x02" * 100_000 + b"\r\n"
-        writer.write(b"PUT /spool HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n")
+        writer.write(b"PUT /spool HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
         for _ in range(20):
             writer.write(chunk)
         writer.write(b"0\r\n\r\n")
         assert await response(reader) == (200, b"spooled 2000000, 4000000")
         writer.write(announce(3) + b"\x01" * 3)
         assert await response(reader) == (200, b"spooled 3, 3")
-        writer.write(b"PUT /other HTTP/1.1\r\nContent-Length: 3\r\n\r\nabc")
+        writer.write(b"PUT /other HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc")
         assert await response(reader) == (200, b"in memory 3")
         writer.write(announce(3_000_001))
         assert (await response(reader))[0] == 413
         reader, writer = await connect()
-        writer.write(b"PUT /spool HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n" + chunk * 31)
+        writer.write(
+            b"PUT /spool HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n" + chunk * 31
+        )
         assert (await response(reader))[0] == 413
 
     serve(body, body_bytes_max=1000, spooled_bytes_max=3_000_000)
@@ -104,7 +106,9 @@ def test_what_is_not_admitted_is_not_kept_however_large() -> None:
     async def body(server: HttpServer, connect: Connect) -> None:
         for target in (b"/spool", b"/other"):
             reader, writer = await connect()
-            writer.write(b"POST %b HTTP/1.1\r\nContent-Length: 10000000000000\r\n\r\n" % target)
+            writer.write(
+                b"POST %b HTTP/1.1\r\nHost: x\r\nContent-Length: 10000000000000\r\n\r\n" % target
+            )
             writer.write(bytes(2_000_000))
             assert await response(reader) == (405, b"")
             assert server.kept._open == 0
@@ -139,7 +143,7 @@ def test_a_body_for_which_there_is_no_capacity_is_refused(monkeypatch: pytest.Mo
     async def body(server: HttpServer, connect: Connect) -> None:
         for request in (
             announce(5_000_001),
-            b"PUT /spool HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n5b8d80\r\n"
+            b"PUT /spool HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n5b8d80\r\n"
             + bytes(6_000_000),
         ):
             reader, writer = await connect()
@@ -173,7 +177,7 @@ def test_a_slow_disk_stops_the_client_and_nobody_else(monkeypatch: pytest.Monkey
         (connection,) = server._connections
         await until(lambda: connection._paused_reading)
         other, to_other = await connect()
-        to_other.write(b"PUT /other HTTP/1.1\r\nContent-Length: 3\r\n\r\nabc")
+        to_other.write(b"PUT /other HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\nabc")
         assert await response(other) == (200, b"in memory 3")
         assert writer.transport.get_write_buffer_size() > size // 2
         disk.set()

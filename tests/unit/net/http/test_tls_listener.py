@@ -71,7 +71,7 @@ def connections(port: int, count: int) -> Iterator[list[socket.socket]]:
 def test_requests_are_answered(tmp_path: Path, loop: Callable[..., Any]) -> None:
     async def test(_server: HttpServer, port: int) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=client_context())
-        writer.write(b"GET / HTTP/1.1\r\nConnection: close\r\n\r\n")
+        writer.write(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
         assert (await reader.read()).endswith(b"\r\n\r\n127.0.0.1")
         writer.close()
 
@@ -86,7 +86,7 @@ def test_a_slow_client_gets_all_of_a_large_last_response(
 
     async def test(server: HttpServer, port: int) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=client_context())
-        writer.write(b"GET / HTTP/1.1\r\nConnection: close\r\n\r\n")
+        writer.write(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
         await until(lambda: any(c._outgoing._drained for c in server._connections))
         assert (await reader.read()).partition(b"\r\n\r\n")[2] == body
         writer.close()
@@ -98,7 +98,7 @@ def test_a_slow_client_gets_all_of_a_large_last_response(
 def test_a_client_that_vanishes_during_its_response_leaves_no_connection(tmp_path: Path) -> None:
     async def test(server: HttpServer, port: int) -> None:
         _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=client_context())
-        writer.write(b"GET / HTTP/1.1\r\n\r\n")
+        writer.write(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
         await until(lambda: any(c._outgoing._drained for c in server._connections))
         writer.transport.abort()
         (listener,) = server._tls_listeners
@@ -122,7 +122,7 @@ def test_a_client_that_closes_its_side_is_not_waited_for(tmp_path: Path) -> None
 
         server.handler = wait
         reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=client_context())
-        writer.write(b"GET / HTTP/1.1\r\n\r\n")
+        writer.write(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
         await began.wait()
         writer.close()
         await ended.wait()
@@ -193,7 +193,9 @@ def test_who_says_nothing_is_not_waited_for(tmp_path: Path) -> None:
 def test_plain_http_gets_a_400_that_says_so(tmp_path: Path, size: int) -> None:
     async def test(_server: HttpServer, port: int) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
-        writer.write(b"PUT / HTTP/1.1\r\nContent-Length: %d\r\n\r\n" % size + bytes(size))
+        writer.write(
+            b"PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % size + bytes(size)
+        )
         assert await reader.readline() == b"HTTP/1.0 400 Bad Request\r\n"
         assert b"HTTP request to an HTTPS server" in await reader.read()
         writer.close()

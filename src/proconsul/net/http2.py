@@ -1,0 +1,175 @@
+"""Runs the server's side of an HTTP/2 connection (RFC 9113) on a stream, for HTTPS and for gRPC.
+
+`h2` implements the protocol. This module adds the I/O, backpressure, and limits for hostile peers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+
+from h2 import events
+from h2.config import H2Configuration
+from h2.connection import H2Connection
+from h2.settings import SettingCodes, Settings
+from typing_extensions import override
+
+from proconsul.net.stream import EndOfStream, PushStream, StreamError
+from proconsul.runtime.scheduler import checkpoint
+from proconsul.util.errors import WireError
+
+FRAME_BYTES_MAX = 16 << 10
+"""The payload of a frame. Every peer accepts this size, and we announce no larger one."""
+UNPARSED_BYTES_MAX = 64 << 10
+"""The limit for the frames of one block of headers. `h2` would collect 1 MiB."""
+SETTINGS_MAX = 64
+"""A change of settings visits every stream. gRPC sends about ten while its windows grow."""
+_PREFACE_BYTES, _FRAME_HEADER_BYTES = 24, 9
+_CONTINUATION = 9
+
+
+class _Http2(H2Connection):
+    """`h2` visits all streams for each new one, to count them and drop closed ones. This amortizes that."""
+
+    MAX_CLOSED_STREAMS = 1024
+    _open = 0
+
+    @property
+    @override
+    def open_inbound_streams(self) -> int:
+        if len(self.streams) > 2 * self._open:
+            self._open = super().open_inbound_streams
+        return 0  # `h2` would end the connection for one stream too many. Its users refuse only that stream
+
+
+class Http2Driver:
+    """One connection. Call `flush` after using `http2` directly."""
+
+    def __init__(
+        self,
+        stream: PushStream,
+        settings: dict[SettingCodes, int],
+        *,
+        stall_s: float,
+        keepalive_s: float | None = None,
+        validates_headers: bool = True,
+    ) -> None:
+        """`settings` must limit the size of headers. A peer may leave data unread for `stall_s`.
+
+        It gets a ping after `keepalive_s` of silence, and is disconnected after twice as much.
+        """
+        self._stream, self._stall_s, self._keepalive_s = stream, stall_s, keepalive_s
+        self.http2 = _Http2(
+            H2Configuration(
+                client_side=False,
+                validate_inbound_headers=validates_headers,
+                validate_outbound_headers=False,
+                normalize_outbound_headers=False,
+            )
+        )
+        self.http2.local_settings = Settings(client=False, initial_values=settings)
+        self.http2.decoder.max_header_list_size = settings[SettingCodes.MAX_HEADER_LIST_SIZE]
+        self.http2.initiate_connection()
+        self._senders = asyncio.Lock()
+        self._window_grew: dict[int, asyncio.Event] = {}
+        """By the ID of each stream that waits for its window. 0 is the connection."""
+        self._settings = self._unparsed = 0
+
+    async def receive(self, on_event: Callable[[events.Event], None]) -> None:
+        """Passes on events until the peer closes.
+
+        Raises `H2Error` or `WireError` if it violates the protocol, `TimeoutError` and `StreamError`.
+        """
+        self.flush()
+        try:
+            self.http2.receive_data(await self._read(_PREFACE_BYTES))
+            while True:
+                for event in self.http2.receive_data(await self._read_frame()):
+                    if isinstance(event, events.ConnectionTerminated):
+                        return
+                    self._wake_senders(event)
+                    on_event(event)
+                self.flush()
+                if self._stream.write_paused:  # bounds the replies to a peer that does not read
+                    async with asyncio.timeout(self._stall_s):
+                        await self._stream.drain()
+                await asyncio.sleep(0)  # new requests begin before more are read
+        except EndOfStream:
+            return
+        finally:
+            self.flush()
+
+    def capacity(self, stream_id: int) -> int:
+        """Returns how many bytes a stream may send now in one frame. Raises `H2Error` if it is closed."""
+        if self._stream.write_paused:
+            return 0
+        return min(self.http2.local_flow_control_window(stream_id), FRAME_BYTES_MAX)
+
+    async def send_data(self, stream_id: int, data: bytes) -> None:
+        """Sends as fast as the peer reads. Raises `TimeoutError` if it stops, `H2Error` and `StreamError`."""
+        at = 0
+        while at < len(data):
+            async with asyncio.timeout(self._stall_s):
+                await self._writable()
+                while (window := self.http2.local_flow_control_window(stream_id)) <= 0:
+                    await self._wait_for_window(stream_id)
+                    await self._writable()
+            size = min(window, FRAME_BYTES_MAX)
+            self.http2.send_data(stream_id, data[at : at + size])
+            self.flush()
+            if (at := at + size) < len(data):
+                await checkpoint()
+
+    def flush(self) -> None:
+        """Writes the pending frames. `receive` notices if the connection has failed."""
+        if data := self.http2.data_to_send():
+            with suppress(StreamError):
+                self._stream.write_nowait(data)
+
+    async def _writable(self) -> None:
+        """Waits until the connection can take data. Callers queue, which avoids a thundering herd."""
+        async with self._senders:
+            await self._stream.drain()
+            while self.http2.outbound_flow_control_window <= 0:
+                await self._wait_for_window(0)
+
+    async def _wait_for_window(self, stream_id: int) -> None:
+        grew = self._window_grew[stream_id] = asyncio.Event()
+        try:
+            await grew.wait()
+        finally:
+            del self._window_grew[stream_id]
+
+    def _wake_senders(self, event: events.Event) -> None:
+        if isinstance(event, events.WindowUpdated) and event.stream_id in self._window_grew:
+            self._window_grew[event.stream_id].set()
+        elif isinstance(event, events.RemoteSettingsChanged):
+            self._settings += 1
+            if self._settings > SETTINGS_MAX:
+                raise WireError("too many changes of settings")
+            for grew in self._window_grew.values():
+                grew.set()
+
+    async def _read_frame(self) -> bytes:
+        """Reads exactly one frame, because `h2` parses all that it gets, and checks lengths too late."""
+        header = await self._read(_FRAME_HEADER_BYTES)
+        size, kind = int.from_bytes(header[:3]), header[3]
+        self._unparsed = self._unparsed + size if kind == _CONTINUATION else size
+        if size > FRAME_BYTES_MAX or self._unparsed > UNPARSED_BYTES_MAX:
+            raise WireError("a frame is too large")
+        return header + await self._read(size) if size else header
+
+    async def _read(self, count: int) -> bytes:
+        if self._keepalive_s is None:
+            return await self._stream.read_exactly(count)
+        ping = asyncio.get_running_loop().call_later(self._keepalive_s, self._ping)
+        try:
+            async with asyncio.timeout(2 * self._keepalive_s):
+                return await self._stream.read_exactly(count)
+        finally:
+            ping.cancel()
+
+    def _ping(self) -> None:
+        self.http2.ping(bytes(8))
+        self.flush()
