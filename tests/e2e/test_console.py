@@ -6,6 +6,7 @@ All tests share one world. Those that damage it come last.
 from __future__ import annotations
 
 import json
+from base64 import b64encode
 from collections.abc import Iterator
 from functools import partial
 from urllib.parse import quote
@@ -328,8 +329,9 @@ def test_hostile_names_stay_text(console: Console, api: Api) -> None:
     )
     api.put("/v1/session/create", {"Name": HOSTILE})
     api.put("/v1/acl/token", {"Description": HOSTILE})
-    key = quote(f"a/../../agent/self{HOSTILE}", safe="")
-    api.put(f"/v1/kv/{key}", "the right key")
+    stored = {"Key": f"a/../../agent/self{HOSTILE}", "Value": b64encode(b"the right key").decode()}
+    api.put("/v1/txn", [{"KV": {"Verb": "set", **stored}}])
+    key = quote(stored["Key"], safe="")
     name = quote(HOSTILE, safe="")
     for address in (
         "services",

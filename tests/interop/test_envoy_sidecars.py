@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import socket
 import subprocess
 import sys
 import threading
@@ -325,3 +326,22 @@ def test_the_default_intention_policy_denies_without_acls(tmp_path: Path) -> Non
         wait(lambda: status(port) == 200)
         mesh.api("DELETE", f"/v1/connect/intentions/{intention}")
         wait(lambda: all(status(port) != 200 for _ in range(10)))
+
+
+class Ipv6Server(ThreadingHTTPServer):
+    address_family = socket.AF_INET6
+
+
+def test_on_an_agent_with_ipv6_the_default_addresses_are_of_both_families(tmp_path: Path) -> None:
+    """Consul #22772, #22773, #22774"""
+    with ExitStack() as stack:
+        mesh = Mesh(stack, tmp_path, bind_addr="::1")
+        application = stack.enter_context(Ipv6Server(("::1", 0), Application))
+        threading.Thread(target=application.serve_forever, daemon=True).start()
+        stack.callback(application.shutdown)
+        mesh.application_port = application.server_port
+        port = mesh.caller("web", "web")
+        wait(lambda: status(port, "/") == 200)
+        with closing(Connection("::1", port, timeout=WAIT_TIMEOUT_S)) as connection:
+            connection.request("GET", "/")
+            assert connection.getresponse().status == 200

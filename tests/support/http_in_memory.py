@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import random
 from types import SimpleNamespace
 from typing import Any
 
 from endpoint_support import ServerInMemory
+from http_asking import ask
 from msgspec.structs import replace
 
 from proconsul.acl.settings import AclSettings
@@ -135,6 +137,10 @@ class HttpInMemory:
         if not self.cache.revalidate(self.received(path, token), 1, outcome.set_result):
             return None
         return response if isinstance(response := await outcome, Response) else None
+
+    async def write(self, path: str, body: object, token: str = "") -> Response:
+        """Sends a PUT with a JSON body."""
+        return await ask(self._api, "PUT", f"{path}?token={token}", json.dumps(body).encode())
 
     async def ask(self, path: str, token: str = "", *, is_stored: bool = True) -> Response:
         """Answers in the ordinary way. With `is_stored`, the answer may be remembered."""

@@ -67,6 +67,7 @@ class Servers:
         )
         self.set(methods.INTERNAL_SERVICE_DUMP, c.ServiceDump())
         self.set(f"{methods.CONFIG_ENTRY_GET} mesh", ConfigEntryResponse())
+        self.set(methods.CONFIG_ENTRY_GET, ConfigEntryResponse())
         self.set(methods.CONFIG_ENTRY_LIST, IndexedConfigEntries())
         self.set(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, ServiceConfigResponse())
         self.set(methods.INTENTION_MATCH, IndexedIntentionMatches(matches=[[]]))

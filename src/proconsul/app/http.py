@@ -20,11 +20,15 @@ from proconsul.interfaces.http.settings import HttpApiConfig
 from proconsul.net.http import HttpLimits, HttpServer, RequestHandler
 from proconsul.runtime.scope import TaskScope
 from proconsul.util.address import host_port
+from proconsul.util.defaults import HTTP_HEADER_BYTES_MAX
 from proconsul.util.errors import ConfigError
 
 if TYPE_CHECKING:
     from proconsul.app.watches import Plan, Watches
     from proconsul.audit.calls import RpcAudit
+
+_NO_TIMEOUT_S = 1e9
+"""It is finite, because the server finds its slowest clients by their deadlines."""
 
 
 class HttpInterface:
@@ -129,8 +133,15 @@ def _console_routes(config: AgentConfig) -> list[Route]:
 
 
 def _limits(config: AgentConfig) -> HttpLimits:
-    """How many connections one client may open."""
-    return HttpLimits(connections_per_client_max=config.limits.http_max_conns_per_client)
+    http = config.http
+    return HttpLimits(
+        connections_per_client_max=config.limits.http_max_conns_per_client,
+        header_bytes_max=max(http.max_header_bytes, 0) or HTTP_HEADER_BYTES_MAX,
+        header_timeout_s=max(http.read_header_timeout_s, 0) or _NO_TIMEOUT_S,
+        body_timeout_s=max(http.read_timeout_s, 0) or _NO_TIMEOUT_S,
+        write_timeout_s=max(http.write_timeout_s, 0) or _NO_TIMEOUT_S,
+        idle_timeout_s=max(http.idle_timeout_s, 0) or _NO_TIMEOUT_S,
+    )
 
 
 def http_config(config: AgentConfig, default_token: Callable[[], str]) -> HttpApiConfig:
@@ -141,6 +152,7 @@ def http_config(config: AgentConfig, default_token: Callable[[], str]) -> HttpAp
         default_token=default_token,
         response_headers=config.http.response_headers,
         unprintable_paths_allowed=not config.http.filter_unprintable,
+        validates_keys=not config.http.disable_kv_key_validation,
         allow_write_from=tuple(
             ipaddress.ip_network(cidr) for cidr in config.http.allow_write_http_from
         ),

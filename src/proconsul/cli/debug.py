@@ -1,6 +1,6 @@
 """`debug`: collects data about an agent for diagnosis in an archive (`command/debug`).
 
-Agents provide profiles (`pprof`) only with `enable_debug`.
+Agents provide profiles (`pprof`) only with `enable_debug` or ACLs.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from typing import Any
 from proconsul.cli.client import Client
 from proconsul.cli.command import CLIENT_FLAGS, Command, connect, err, out
 from proconsul.cli.errors import CommandError, error_prefix
+from proconsul.cli.troubleshoot import check_ports
 from proconsul.config.goflags import (
     Parsed,
     bool_flag,
@@ -72,6 +73,7 @@ class _Capture:
         enabled = about.get("DebugConfig", {}).get("EnableDebug")
         if not isinstance(enabled, bool):
             raise CommandError("agent response did not contain debug key")
+        enabled = enabled or about["DebugConfig"].get("ACLsEnabled", False)
         if self._since_s:
             self._targets = [target for target in self._targets if target != "pprof"]
             self._duration_s = self._interval_s = self._since_s
@@ -132,6 +134,9 @@ class _Capture:
         path.write_text(json.dumps(value, indent="\t"), encoding="utf-8")
 
     def _static(self) -> None:
+        if "host" in self._targets:
+            findings = [message for _, message in check_ports("localhost")]
+            self._guarded(lambda: self._save(self._directory / "ports.json", findings))
         for target, path, query in (
             ("host", "/v1/agent/host", {}),
             ("agent", "/v1/agent/self", {}),
@@ -276,8 +281,8 @@ DEBUG = Command(
 Usage: proconsul debug [options]
 
   Records an agent's metrics and log for a while, together with its configuration
-  and members, and with profiles if it has enable_debug. The archive helps to find
-  the cause of a problem. With ACLs this needs a token with operator:read.
+  and members, and with profiles if it has enable_debug or ACLs. The archive helps to
+  find the cause of a problem. With ACLs this needs a token with operator:read.
 
   For two minutes, into a new file in the current directory:
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Any
 
 from proconsul.cli.command import NAMESPACED_FLAGS, Command, connect, err, out, pairs
 from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.config.goflags import Parsed, int_flag, string_flag, strings_flag
+from proconsul.util.address import is_ip
 
 
 def _from_files(paths: Sequence[str]) -> list[dict[str, Any]]:
@@ -28,12 +30,22 @@ def _register(parsed: Parsed) -> int:
     if parsed.args and parsed["name"]:
         raise CommandError("Service registration requires arguments or -id, not both.")
     bodies = _from_files(parsed.args) if parsed.args else [_from_flags(parsed)]
+    for body in bodies:
+        for holder in (body, *(body.get("TaggedAddresses") or {}).values()):
+            _check_address(holder.get("Address", ""))
     client = connect(parsed)
     for body in bodies:
         with error_prefix(f'Error registering service "{body["Name"]}"'):
             client.put_json("/v1/agent/service/register", body)
         out(f"Registered service: {body['Name']}")
     return 0
+
+
+def _check_address(address: str) -> None:
+    """Refuses a mistyped IP address, which the agent would take for a host name."""
+    host = address.removeprefix("[").partition("]")[0].partition("%")[0]
+    if re.fullmatch(r"\d*\.[\d.]*|[^:/]*:[^:/]*:[^/]*", host) and not is_ip(host):
+        raise CommandError(f"Invalid service address {address}: give an IP address or a host name")
 
 
 def _from_flags(parsed: Parsed) -> dict[str, Any]:
@@ -56,7 +68,7 @@ def _from_flags(parsed: Parsed) -> dict[str, Any]:
 
 def _address(text: str) -> dict[str, Any]:
     host, colon, port = text.rpartition(":")
-    if not colon:
+    if not colon or is_ip(text):
         return {"Address": text, "Port": 0}
     try:
         return {"Address": host.strip("[]"), "Port": int(port)}

@@ -18,6 +18,7 @@ from proconsul.cli.errors import CommandError, UsageError, error_prefix, os_reas
 from proconsul.config.goflags import Parsed, string_flag
 
 CONNECT_S = 5.0
+AGENT_PORTS = (8300, 8301, 8302, 8500, 8501, 8502, 8503, 8600)
 _Finding = tuple[bool, str]
 """Whether a test passed, and what it found."""
 
@@ -123,9 +124,14 @@ def _ports(parsed: Parsed) -> int:
     ports = parsed["ports"].split(",")
     if not all(port.isdecimal() and 0 < int(port) < 1 << 16 for port in ports):
         raise UsageError("-ports must be port numbers, separated by commas")
-    with ThreadPoolExecutor(16) as pool:
-        status = _report(pool.map(partial(_check_port, parsed["host"]), map(int, ports)))
+    status = _report(check_ports(parsed["host"], map(int, ports)))
     return status if "ports" in parsed.given else 0  # no agent has all the usual ports
+
+
+def check_ports(host: str, ports: Iterable[int] = AGENT_PORTS) -> list[_Finding]:
+    """Returns for each TCP port whether it accepts connections, and a message."""
+    with ThreadPoolExecutor(16) as pool:
+        return list(pool.map(partial(_check_port, host), ports))
 
 
 def _check_port(host: str, port: int) -> _Finding:
@@ -190,7 +196,7 @@ Usage: proconsul troubleshoot ports [options]
         string_flag(
             "ports",
             "Ports, separated by commas. Default: those of an agent.",
-            "8300,8301,8302,8500,8501,8502,8503,8600",
+            ",".join(map(str, AGENT_PORTS)),
         ),
     ),
 )

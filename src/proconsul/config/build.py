@@ -408,6 +408,7 @@ class Builder:
             default_query_time_s=get("default_query_time"),
             max_query_time_s=get("max_query_time"),
             filter_unprintable=not get("disable_http_unprintable_char_filter", False),
+            disable_kv_key_validation=get("disable_kv_key_validation", False),
             unix_socket_user=sockets.get("user", ""),
             unix_socket_group=sockets.get("group", ""),
             unix_socket_mode=sockets.get("mode", ""),

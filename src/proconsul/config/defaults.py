@@ -84,6 +84,13 @@ def default_source() -> ConfigSource:
             "max_stale": defaults.DNS_STALE_MAX_S,
             "recursor_timeout": defaults.DNS_RECURSOR_TIMEOUT_S,
         },
+        "http_config": {
+            "max_header_bytes": defaults.HTTP_HEADER_BYTES_MAX,
+            "read_header_timeout": defaults.HTTP_HEADER_TIMEOUT_S,
+            "read_timeout": defaults.HTTP_TRANSFER_TIMEOUT_S,
+            "write_timeout": defaults.HTTP_TRANSFER_TIMEOUT_S,
+            "idle_timeout": defaults.HTTP_IDLE_TIMEOUT_S,
+        },
         "limits": {
             "http_max_conns_per_client": defaults.HTTP_CONNS_PER_CLIENT_MAX,
             "https_handshake_timeout": defaults.HANDSHAKE_S,

@@ -297,6 +297,12 @@ class Http(Section, frozen=True):
     default_query_time_s: float
     max_query_time_s: float
     filter_unprintable: bool
+    disable_kv_key_validation: bool
+    max_header_bytes: int
+    read_header_timeout_s: float
+    read_timeout_s: float
+    write_timeout_s: float
+    idle_timeout_s: float
     unix_socket_user: str
     unix_socket_group: str
     unix_socket_mode: str

@@ -176,7 +176,7 @@ SECTIONS: dict[str, Spec] = {
     "cache": {"entry_fetch_max_burst": _I, "entry_fetch_rate": _F},
     "connect": {
         **_keys(_B, "enabled enable_mesh_gateway_wan_federation"),
-        "ca_provider": _S,
+        **_keys(_S, "ca_provider virtual_ip_cidr_v4 virtual_ip_cidr_v6"),
         "ca_config": ValueKind.MAP,
     },
     "dns_config": {
@@ -195,6 +195,7 @@ SECTIONS: dict[str, Spec] = {
         "response_headers": ValueKind.STR_MAP,
         "use_cache": _B,
         "max_header_bytes": _I,
+        **_keys(_D, "read_header_timeout read_timeout write_timeout idle_timeout"),
     },
     "limits": {
         **_keys(_I, "http_max_conns_per_client rpc_max_burst rpc_max_conns_per_client"),
@@ -209,12 +210,14 @@ SECTIONS: dict[str, Spec] = {
             _D, "leave_drain_time rpc_hold_timeout grpc_keepalive_interval grpc_keepalive_timeout"
         ),
         "raft_multiplier": _I,
+        "enable_xds_load_balancing": _B,
     },
     "ports": _keys(
         _I,
         "dns http https serf_lan serf_wan server grpc grpc_tls proxy_min_port proxy_max_port"
         " sidecar_min_port sidecar_max_port expose_min_port expose_max_port",
     ),
+    "raft_boltdb": ValueKind.MAP,
     "raft_logstore": {
         "backend": _S,
         "disable_log_cache": _B,
@@ -222,7 +225,7 @@ SECTIONS: dict[str, Spec] = {
         "boltdb": {"no_freelist_sync": _B},
         "wal": {"segment_size_mb": _I},
     },
-    "reporting": {"license": {"enabled": _B}},
+    "reporting": {"license": {"enabled": _B}, "snapshot_retention_time": _D},
     "rpc": {"enable_streaming": _B},
     "telemetry": {
         **_keys(_S, f"{_CIRCONUS} dogstatsd_addr metrics_prefix statsd_address statsite_address"),
@@ -281,7 +284,8 @@ ROOT: dict[str, Spec] = {
         " skip_leave_on_interrupt tls_prefer_server_cipher_suites translate_wan_addrs ui"
         " verify_incoming verify_incoming_https verify_incoming_rpc verify_outgoing"
         " verify_server_hostname non_voting_server acl_enforce_version_8"
-        " auto_reload_config raft_prevote_disabled read_replica use_streaming_backend",
+        " auto_reload_config raft_prevote_disabled read_replica use_streaming_backend"
+        " disable_kv_key_validation enable_xds_load_balancing",
     ),
     **_keys(
         _I,
@@ -293,7 +297,8 @@ ROOT: dict[str, Spec] = {
         "acl_ttl advertise_reconnect_timeout check_update_interval default_query_time discovery_max_stale"
         " federation_state_prune_interval log_rotate_duration max_query_time primary_gateways_interval"
         " raft_snapshot_interval reconnect_timeout reconnect_timeout_wan retry_interval"
-        " retry_interval_wan server_rejoin_age_max session_ttl_min",
+        " retry_interval_wan server_rejoin_age_max session_ttl_min"
+        " federation_state_anti_entropy_sync_interval",
     ),
     **_keys(
         _L,

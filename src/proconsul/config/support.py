@@ -19,6 +19,8 @@ UNSUPPORTED: dict[str, str] = {
     "segments": "Network segments are a feature of Consul Enterprise; remove it",
     "segment": "Network segments are a feature of Consul Enterprise; remove it",
     "partition": "Admin partitions are a feature of Consul Enterprise; remove it",
+    "connect.virtual_ip_cidr_v4": "Remove it: virtual IPs are in 240.0.0.0/4",
+    "connect.virtual_ip_cidr_v6": "Remove it: virtual IPs are in 240.0.0.0/4",
     "telemetry.circonus_api_token": _SCRAPE,
     "telemetry.circonus_submission_url": _SCRAPE,
     "snapshot_agent.azure_blob_storage": "Use local_storage, or aws_storage with any S3-compatible store",
@@ -38,6 +40,7 @@ UNSUPPORTED: dict[str, str] = {
 
 _CONSOLE = "the console has only its built-in provider for Prometheus"
 _METRIC_NAMES = "metrics have the names of Consul 1.8"
+_OWN_AGENT = "every proxy is served by its own agent"
 _VOTES = "a feature of Consul Enterprise: every server has a vote"
 _UPGRADES = "a feature of Consul Enterprise: autopilot treats all servers alike"
 _SNAPSHOT_AGENT = (
@@ -52,6 +55,7 @@ WITHOUT_EFFECT: dict[str, str] = {
     "ui_config.dashboard_url_templates": "the console has no links to dashboards",
     "license_path": "no licence is needed",
     "peering": "datacenters are connected by WAN federation, not by cluster peering",
+    "raft_boltdb": "Raft's log has a store of its own",
     "raft_logstore": "Raft's log has a store of its own",
     "rpc": "servers always accept subscriptions",
     "reporting": "nothing is reported to HashiCorp",
@@ -63,12 +67,14 @@ WITHOUT_EFFECT: dict[str, str] = {
     "autopilot.upgrade_version_tag": _UPGRADES,
     "dns_config.prefer_namespace": "a feature of Consul Enterprise: there are no namespaces",
     "acl.tokens.managed_service_provider": "a feature of Consul Enterprise: the tokens are not known",
+    "enable_xds_load_balancing": _OWN_AGENT,
+    "performance.enable_xds_load_balancing": _OWN_AGENT,
+    "federation_state_anti_entropy_sync_interval": "changes of gateways are published immediately",
     "xds": "proxies get every change at once",
     "server_rejoin_age_max": "a server rejoins however long it was away",
     "advertise_reconnect_timeout": "servers forget this agent after their own reconnect_timeout",
     "limits.rpc_client_timeout": "calls to servers have time limits of their own",
     "dns_config.recursor_strategy": "recursors are asked in the order of the list",
-    "http_config.max_header_bytes": "the headers of a request may have 64 KiB",
     "telemetry.disable_compat_1.9": _METRIC_NAMES,
     "telemetry.disable_compat_1.10": _METRIC_NAMES,
     "telemetry.disable_compat_1.11": _METRIC_NAMES,

@@ -87,6 +87,11 @@ class _Rules:
                 not _DATACENTER.fullmatch(value), key,
                 f'{key} cannot be "{value}". Please use only [a-z0-9-_]', "Rename it",
             )  # fmt: skip
+        if not re.fullmatch(r"(?!-)[a-z0-9-]{1,63}(?<!-)", c.datacenter):
+            self.warn(
+                f'datacenter "{c.datacenter}" is not a DNS label, so an external CA may refuse the'
+                " agents' certificates: use up to 63 letters, digits and inner hyphens"
+            )
         self.refuse(
             not c.data_dir and not c.dev_mode, "data_dir", "data_dir cannot be empty",
             "Set data_dir (-data-dir), or start with -dev",
@@ -270,6 +275,11 @@ class _Rules:
             self.warn(
                 "using enable-script-checks without ACLs and without allow_write_http_from is"
                 " DANGEROUS, use enable-local-script-checks instead"
+            )
+        elif c.checks.enable_local_script_checks and not c.acl.enabled:
+            self.warn(
+                "script checks are enabled without ACLs, so every client can read their output:"
+                " set acl.enabled"
             )
 
     def cache(self) -> None:

@@ -256,9 +256,7 @@ class NodeService(GoStruct, frozen=True, gc=False):
     """Definitions call it `name`."""
     tags: Annotated[list[str] | None, Tag.NEVER_NULL | Tag.SIDECAR_INHERITS] = None
     address: Annotated[str, Tag.SIDECAR_INHERITS] = ""
-    tagged_addresses: Annotated[dict[str, ServiceAddress] | None, Tag.OMIT_EMPTY | Tag.NO_TXN] = (
-        None
-    )
+    tagged_addresses: Annotated[dict[str, ServiceAddress] | None, Tag.OMIT_EMPTY] = None
     meta: Annotated[dict[str, str] | None, Tag.SIDECAR_INHERITS] = None
     port: Int64 = 0
     ports: Annotated[list[ServicePort] | UnsetType | None, _LATER | Tag.AFTER_CONSUL_1_16] = UNSET
@@ -442,7 +440,7 @@ class HealthCheck(GoStruct, frozen=True, gc=False):
     service_id: str = ""
     service_name: str = ""
     service_tags: Annotated[list[str] | None, Tag.NEVER_NULL] = None
-    type: Annotated[str, Tag.NO_COMPARE | Tag.NO_TXN] = ""
+    type: Annotated[str, Tag.NO_COMPARE] = ""
     definition: Annotated[HealthCheckDefinition, Tag.NO_FILTER] = HealthCheckDefinition()
     create_index: Uint64 = 0
     modify_index: Uint64 = 0

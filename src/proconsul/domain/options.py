@@ -106,6 +106,9 @@ class ServiceSpecificRequest(QueryOptions, frozen=True, gc=False):
     """Asks `Health.ServiceNodes` where DNS should fail over to. Consul ignores it."""
     service_kind: str | UnsetType = UNSET
     peer_name: str | UnsetType = UNSET
+    health_filter_type: int | UnsetType = UNSET
+    """1 leaves out critical instances, and 2 also those with a warning. Since 1.19, Consul's agents rely on
+    this for DNS and `?passing`. Ours filter for themselves, because older servers ignore it."""
 
     def wanted_tags(self) -> list[str]:
         """Returns the tags that an instance must have. Old clients send a single tag."""

@@ -23,6 +23,7 @@ from google.protobuf.wrappers_pb2 import BoolValue, UInt32Value
 
 from proconsul.envoy.endpoints import ClusterEndpoint, Priority, assignment
 from proconsul.envoy.resources import FROM_AGENT, XdsResource, pack
+from proconsul.envoy.settings import Settings
 
 CONNECT_TIMEOUT_S = 5.0
 """Consul's default."""
@@ -40,6 +41,12 @@ DURATION_S_MAX = 2**31 - 1
 HTTP2_PROTOCOLS = frozenset({"http2", "grpc"})
 CONNECTIONS_MAX = 16_384
 BUFFER_BYTES_MAX = 256 * 1024
+_LIMITS = {
+    "max_connections": "max_connections",
+    "max_pending_requests": "max_pending_requests",
+    "max_concurrent_requests": "max_requests",
+}
+"""Consul's names of an upstream's limits, and Envoy's."""
 
 # Envoy takes Linux's numbers as they are. An idle connection is probed after KEEPALIVE_IDLE_S; less would
 # cost traffic in an idle federation. A connection ends if data or probes stay unacknowledged for
@@ -142,15 +149,28 @@ def with_endpoints(
 
 
 def local_cluster(
-    name: str, endpoint: ClusterEndpoint, connect_timeout_s: float, protocol: str
+    name: str,
+    endpoint: ClusterEndpoint,
+    connect_timeout_s: float,
+    protocol: str,
+    has_ipv6: bool = False,
 ) -> XdsResource:
-    """Returns the cluster for one fixed address, such as a port of a sidecar's own application."""
+    """Returns the cluster for one fixed address, such as a port of a sidecar's own application.
+
+    With `has_ipv6`, Envoy tries ::1 if nothing answers on 127.0.0.1.
+    """
     cluster = new_cluster(name, connect_timeout_s, protocol)
     cluster.ClearField("outlier_detection")
     endpoints, has_name = assignment(name, (Priority((endpoint,)),))
     cluster.load_assignment.MergeFromString(endpoints.body)
     if has_name:
         _resolve_by_dns(cluster)
+    elif has_ipv6 and endpoint.host == "127.0.0.1":
+        for group in cluster.load_assignment.endpoints:
+            for member in group.lb_endpoints:
+                member.endpoint.additional_addresses.add(
+                    address=socket_address("::1", endpoint.port)
+                )
     return XdsResource.of(name, cluster)
 
 
@@ -188,6 +208,13 @@ def circuit_breakers() -> circuit_breaker_pb2.CircuitBreakers:
             )
         ]
     )
+
+
+def set_limits(cluster: Any, limits: Settings) -> None:
+    """Replaces those circuit breakers that the `limits` of an upstream name."""
+    for ours, theirs in _LIMITS.items():
+        if (limit := limits.number(ours)) is not None:
+            getattr(cluster.circuit_breakers.thresholds[0], theirs).value = limit
 
 
 def _outlier_detection() -> outlier_detection_pb2.OutlierDetection:

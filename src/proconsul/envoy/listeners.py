@@ -47,6 +47,8 @@ class Bind(Struct, frozen=True, order=True):
     socket_path: str = ""
     """A Unix socket, which replaces the host and the port."""
     socket_mode: int = 0
+    ipv6_host: str = ""
+    """A second address with the same port."""
 
     @property
     def listener(self) -> str:
@@ -65,11 +67,14 @@ def new_listener(bind: Bind, direction: str) -> Any:
         )
     if not is_ip(bind.host) or not 0 <= bind.port < 65536:
         raise ValueError("a listener needs an IP address and a port, so correct the registration")
-    return listener_pb2.Listener(
+    listener = listener_pb2.Listener(
         name=bind.listener,
         address=socket_address(bind.host, bind.port),
         traffic_direction=direction,
     )
+    if bind.ipv6_host:
+        listener.additional_addresses.add(address=socket_address(bind.ipv6_host, bind.port))
+    return listener
 
 
 def inspecting_listener(bind: Bind, chains: Iterable[bytes]) -> Any:

@@ -8,7 +8,7 @@ equal configurations are equal values.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from envoy.config.listener.v3 import listener_components_pb2
@@ -26,6 +26,7 @@ from proconsul.envoy.endpoints import ClusterEndpoint, Priority
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.names import SHADOWED, datacenter_sni, is_valid_sni, server_sni, service_sni
 from proconsul.envoy.resources import ResourceSet, encode
+from proconsul.envoy.settings import Settings
 
 SERVICE_CONNECT_TIMEOUT_S = 0.5
 """One round trip. After it, the next attempt can still succeed before the caller's sidecar gives up."""
@@ -82,6 +83,8 @@ class MeshGatewaySnapshot:
     """It applies to calls of services. Calls of servers have their own timeouts."""
     is_dns_logical: bool = False
     banner: Banner | None = None
+    limits: Mapping[str, int] | None = None
+    """The circuit breakers for calls of services. They never hold up the servers."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +107,7 @@ def mesh_gateway_resources(snapshot: MeshGatewaySnapshot, assembly: Assembly) ->
         # Names come from registrations, and an odd one would make Envoy reject the whole listener.
         if route.cluster not in routes and is_valid_sni(route.cluster):
             routes[route.cluster] = route
-            assembly.add(route.cluster, _cluster, route, snapshot.is_dns_logical)
+            assembly.add(route.cluster, _cluster, route, snapshot.is_dns_logical, snapshot.limits)
     _add_services(assembly, snapshot)
     local_names = service_sni("*", snapshot.datacenter, snapshot.trust_domain)
     name = server_sni(snapshot.datacenter, snapshot.domain, BANNER_NODE)
@@ -127,7 +130,7 @@ def _add_services(assembly: Assembly, snapshot: MeshGatewaySnapshot) -> None:
             continue
         name = service_sni(service.name, datacenter, trust_domain, subset=service.subset)
         timeout_s = service.connect_timeout_s or snapshot.connect_timeout_s
-        assembly.add(name, _service_cluster, name, service, timeout_s)
+        assembly.add(name, _service_cluster, name, service, timeout_s, snapshot.limits)
 
 
 def _routes(snapshot: MeshGatewaySnapshot) -> Iterable[_Route]:
@@ -157,10 +160,12 @@ def _routes(snapshot: MeshGatewaySnapshot) -> Iterable[_Route]:
             yield _Route(name, (name,), (server.endpoint,), clusters.SERVER_CONNECT_TIMEOUT_S)
 
 
-def _cluster(route: _Route, is_dns_logical: bool) -> Part:
+def _cluster(route: _Route, is_dns_logical: bool, limits: Mapping[str, int] | None) -> Part:
     cluster = clusters.new_cluster(
         route.cluster, route.connect_timeout_s, for_servers=route.for_servers
     )
+    if not route.for_servers:
+        clusters.set_limits(cluster, Settings(limits))
     priorities = (Priority(route.endpoints),)
     yield from clusters.with_endpoints(cluster, priorities, is_dns_logical=is_dns_logical)
     addresses = sorted({(endpoint.host.lower(), endpoint.port) for endpoint in route.endpoints})
@@ -172,9 +177,12 @@ def _cluster(route: _Route, is_dns_logical: bool) -> Part:
             )
 
 
-def _service_cluster(name: str, service: LocalService, connect_timeout_s: float) -> Part:
+def _service_cluster(
+    name: str, service: LocalService, connect_timeout_s: float, limits: Mapping[str, int] | None
+) -> Part:
     if is_valid_sni(name):
         cluster = clusters.new_cluster(name, connect_timeout_s)
+        clusters.set_limits(cluster, Settings(limits))
         if service.balancer and not service.balancer.is_hash_based:  # requests are encrypted here
             balance_cluster(cluster, service.balancer)
         yield from clusters.with_endpoints(cluster, (Priority(service.endpoints),))

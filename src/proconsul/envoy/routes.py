@@ -156,7 +156,8 @@ def _set_timeouts(
 ) -> None:
     """A route without a timeout has the longest one of its resolvers. A negative one means no limit."""
     of_resolvers = (end.resolver.request_timeout_ns or 0 for end in ends if end.resolver)
-    if timeout_ns := destination.request_timeout_ns or max(of_resolvers, default=0):
+    longest_ns = max(of_resolvers, key=lambda ns: (ns < 0, ns), default=0)
+    if timeout_ns := destination.request_timeout_ns or longest_ns:
         action.timeout.CopyFrom(duration(max(timeout_ns, 0) / 1e9))
     if destination.idle_timeout_ns:
         action.idle_timeout.CopyFrom(duration(max(destination.idle_timeout_ns, 0) / 1e9))

@@ -15,6 +15,7 @@ from envoy.extensions.filters.network.connection_limit.v3.connection_limit_pb2 i
     ConnectionLimit,
 )
 from msgspec import Struct
+from msgspec.structs import replace
 
 from proconsul.domain.catalog import ExposePath
 from proconsul.domain.config_entries.upstream_config import EXACT_BALANCE, balance_problems
@@ -71,6 +72,8 @@ class SidecarSnapshot(Struct, frozen=True):
     outbound: Outbound | None = None
     interception: Interception | None = None
     """Both are set in transparent mode."""
+    has_ipv6: bool = False
+    """True if an application on the loopback may listen on ::1."""
 
 
 def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> ResourceSet:
@@ -89,9 +92,8 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
         idle_timeout_ms=settings.number("local_idle_timeout_ms"),
     )
     assembly.add(service, tls.secrets, snapshot.trust, snapshot.leaf)
-    assembly.add(
-        LOCAL_APP, _application, snapshot.application, snapshot.application_socket, protocol, config
-    )
+    application = (snapshot.application, snapshot.application_socket, snapshot.has_ipv6)
+    assembly.add(LOCAL_APP, _application, *application, protocol, config)
     if settings.text("envoy_public_listener_json"):
         assembly.add(PUBLIC_LISTENER, _custom_public_listener, inbound, config)
         if snapshot.interception and snapshot.interception.is_permissive:
@@ -117,8 +119,10 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
     if snapshot.outbound:
         add_outbound(assembly, service, snapshot.outbound)
     for path in snapshot.exposed:
-        hosts = (snapshot.public.host, snapshot.application.host, snapshot.agent_address)
-        assembly.add(f"exposed port {path.listener_port}", _exposed, path, *hosts)
+        hosts = (snapshot.public, snapshot.application.host, snapshot.agent_address)
+        assembly.add(
+            f"exposed port {path.listener_port}", _exposed, path, *hosts, snapshot.has_ipv6
+        )
     return assembly.finish()
 
 
@@ -173,7 +177,11 @@ def _cluster_owners(snapshot: SidecarSnapshot) -> dict[str, str]:
 
 
 def _application(
-    endpoint: ClusterEndpoint, socket_path: str, protocol: str, config: Mapping[str, Any] | None
+    endpoint: ClusterEndpoint,
+    socket_path: str,
+    has_ipv6: bool,
+    protocol: str,
+    config: Mapping[str, Any] | None,
 ) -> Part:
     settings = Settings(config)
     timeout_s = settings.seconds("local_connect_timeout_ms") or clusters.CONNECT_TIMEOUT_S
@@ -183,7 +191,7 @@ def _application(
     elif socket_path:
         yield clusters.socket_cluster(LOCAL_APP, socket_path, timeout_s, protocol)
     else:
-        yield clusters.local_cluster(LOCAL_APP, endpoint, timeout_s, protocol)
+        yield clusters.local_cluster(LOCAL_APP, endpoint, timeout_s, protocol, has_ipv6)
 
 
 def _public_listener(
@@ -243,13 +251,14 @@ def _upstream_listener(
     yield XdsResource.of(listener.name, listener)
 
 
-def _exposed(path: ExposePath, host: str, application: str, agent: str) -> Part:
+def _exposed(path: ExposePath, public: Bind, application: str, agent: str, has_ipv6: bool) -> Part:
     """Yields a listener without TLS that leads to one path of the application."""
     protocol, name = path.protocol.lower() or "http", re.sub("[^a-zA-Z0-9]", "", path.path)
     cluster = f"exposed_cluster_{path.local_path_port}" + ("" if protocol == "http" else "_http2")
     endpoint = ClusterEndpoint(application, path.local_path_port)
-    yield clusters.local_cluster(cluster, endpoint, clusters.CONNECT_TIMEOUT_S, protocol)
-    listener = new_listener(Bind(f"exposed_path_{name}", host, path.listener_port), "INBOUND")
+    yield clusters.local_cluster(cluster, endpoint, clusters.CONNECT_TIMEOUT_S, protocol, has_ipv6)
+    bind = replace(public, name=f"exposed_path_{name}", port=path.listener_port)
+    listener = new_listener(bind, "INBOUND")
     route = single_route(cluster, 0, path.path or "/")
     yield routes_resource(listener.name, [route])
     proxy = http_filter(f"exposed_path_filter_{name}_{path.listener_port}", protocol, listener.name)

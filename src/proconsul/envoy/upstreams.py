@@ -42,12 +42,6 @@ FAILOVER_TIMEOUT_S = 0.75
 a datacenter that is known to be far away gets four."""
 PING_AFTER_S = 0.1
 """A request for HTTP/2 comes with a ping if the connection has been silent for this time."""
-_LIMITS = {
-    "max_connections": "max_connections",
-    "max_pending_requests": "max_pending_requests",
-    "max_concurrent_requests": "max_requests",
-}
-"""Consul's names of an upstream's limits, and Envoy's."""
 
 
 class UpstreamTarget(Struct, frozen=True):
@@ -252,9 +246,7 @@ def _cluster(wanted: _Cluster, targets: Sequence[UpstreamTarget]) -> Part:
         }
         clusters.use_http2(cluster, connection_keepalive=pings)
     _set_ejection(cluster.outlier_detection, settings.block("passive_health_check"), wanted)
-    for ours, theirs in _LIMITS.items():
-        if (limit := settings.block("limits").number(ours)) is not None:
-            getattr(cluster.circuit_breakers.thresholds[0], theirs).value = limit
+    clusters.set_limits(cluster, settings.block("limits"))
     resources = clusters.with_endpoints(cluster, priorities)
     is_known = any(target.endpoints is not None for target in targets)
     yield from resources if is_known else resources[:1]

@@ -17,12 +17,12 @@ from proconsul.cli.errors import CommandError
 class Agent:
     """Answers what `debug` asks."""
 
-    def __init__(self, *, profiles: bool = False) -> None:
-        self.profiles = profiles
+    def __init__(self, *, profiles: bool = False, acls: bool = False) -> None:
+        self.profiles, self.acls = profiles, acls
 
     def get(self, path: str, query: dict[str, str] | None = None) -> Any:
         if path == "/v1/agent/self":
-            config = {"EnableDebug": self.profiles}
+            config = {"EnableDebug": self.profiles, "ACLsEnabled": self.acls}
             return {"Config": {"Version": "1.8.7"}, "DebugConfig": config}
         return {"asked": path, **(query or {})}
 
@@ -58,6 +58,13 @@ def test_refused(tmp_path: Path, given: dict[str, Any], text: str) -> None:
     assert not list(tmp_path.iterdir())
 
 
+def test_with_acls_profiles_need_no_enable_debug(tmp_path: Path) -> None:
+    """Consul #22552"""
+    run = capture(Agent(acls=True), tmp_path)
+    run.prepare()
+    assert "pprof" in run._targets
+
+
 def test_nothing_is_overwritten(tmp_path: Path) -> None:
     (tmp_path / "kept").mkdir()
     with pytest.raises(CommandError, match="output directory already exists"):
@@ -80,7 +87,7 @@ def test_the_archive_has_all_of_it(
     with tarfile.open(tmp_path / "kept.tar.gz") as packed:
         names = {Path(name).name for name in packed.getnames()}
         index = json.load(packed.extractfile("kept/index.json"))  # type: ignore[arg-type]
-    wanted = {"host.json", "agent.json", "cluster.json", "metrics.json"}
+    wanted = {"host.json", "ports.json", "agent.json", "cluster.json", "metrics.json"}
     traces = {"heap.prof", "goroutine.prof", "profile.prof", "trace.out"}
     assert names >= wanted
     assert bool(names & traces) is profiles

@@ -51,6 +51,33 @@ def test_kv_put_from_a_file(agent: Agent, tmp_path: Path) -> None:
     assert agent.requests == [("PUT", "/v1/kv/a%20b?flags=7", b"\xff\x00", "")]
 
 
+@pytest.mark.parametrize("address", ["10.0.0.256", "10.0..1", "1.2.3.4.5", "fd00::1::2"])
+def test_a_mistyped_address_is_not_registered(agent: Agent, capsys: Output, address: str) -> None:
+    """Consul #22467"""
+    for flag in (f"-address={address}", f"-tagged-address=wan=[{address}]:80"):
+        assert main(["services", "register", "-name=web", flag]) == 1
+        assert f"Invalid service address {address}" in capsys.readouterr().err
+    assert agent.requests == []
+
+
+@pytest.mark.parametrize("address", ["10.0.0.1", "fd00::1", "1.example.com", "db"])
+def test_addresses_and_host_names_are_registered(agent: Agent, address: str) -> None:
+    flags = [f"-address={address}", f"-tagged-address=wan={address}"]
+    assert main(["services", "register", "-name=web", *flags]) == 0
+    assert agent.requests[0][2].count(f'"{address}"'.encode()) == 2
+
+
+@pytest.mark.parametrize("command", ["token create", "role create -name=r"])
+def test_templated_policies_come_from_a_flag_or_a_file(
+    agent: Agent, capsys: Output, command: str
+) -> None:
+    """Consul #19389"""
+    flags = ["-templated-policy=builtin/dns", "-templated-policy-file=x"]
+    assert main(["acl", *command.split(), *flags]) == 1
+    assert "Cannot combine" in capsys.readouterr().err
+    assert agent.requests == []
+
+
 def test_cas_that_fails(agent: Agent, capsys: Output) -> None:
     agent.answers["/v1/kv/k"] = (200, False)
     assert main(["kv", "delete", "-cas", "-modify-index=3", "k"]) == 1

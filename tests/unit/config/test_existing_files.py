@@ -11,9 +11,11 @@ from pathlib import Path
 
 import pytest
 
+from proconsul.app.http import _limits
 from proconsul.config.errors import SettingError
 from proconsul.config.load import Loaded, load_config
 from proconsul.config.sockaddr import Interface
+from proconsul.net.http import HttpLimits
 
 
 def agent(text: str, *argv: str) -> Loaded:
@@ -24,6 +26,49 @@ def agent(text: str, *argv: str) -> Loaded:
         interfaces=lambda: table,
         hostname=lambda: "host1",
     )
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "raft_boltdb { NoFreelistSync = true }",
+        "performance { enable_xds_load_balancing = true }",
+        'federation_state_anti_entropy_sync_interval = "5s"',
+        'reporting { snapshot_retention_time = "1h" }',
+    ],
+)
+def test_settings_for_the_internals_of_consul_cause_only_a_warning(text: str) -> None:
+    """Consul #11720, #22299, #23196"""
+    (warning,) = agent(text).warnings
+    assert warning.startswith(f"These settings have no effect: {text.split(maxsplit=1)[0]}")
+
+
+def test_another_range_of_virtual_ips_is_refused() -> None:
+    """Consul #23085"""
+    with pytest.raises(SettingError, match="virtual_ip_cidr_v4 is not supported"):
+        agent('connect { virtual_ip_cidr_v4 = "10.0.0.0/8" }')
+
+
+def test_http_config_sets_the_limits_of_the_http_server() -> None:
+    """Consul #22739, #9067"""
+    assert _limits(agent("").config) == HttpLimits()
+    times = {"read_header_timeout": "1s", "read_timeout": "2s", "write_timeout": "3s"}
+    given = {"http_config": times | {"idle_timeout": "0s", "max_header_bytes": 1 << 20}}
+    limits = _limits(agent(json.dumps(given)).config)
+    assert (limits.header_timeout_s, limits.body_timeout_s, limits.write_timeout_s) == (1, 2, 3)
+    assert (limits.idle_timeout_s, limits.header_bytes_max) == (1e9, 1 << 20)
+
+
+def test_local_scripts_without_acls_cause_a_warning() -> None:
+    """Consul #22877"""
+    assert "without ACLs" in agent("enable_local_script_checks = true").warnings[0]
+    assert not agent("enable_local_script_checks = true\nacl { enabled = true }").warnings
+
+
+@pytest.mark.parametrize("name", ["a_b", "-a", "a-"])
+def test_a_datacenter_that_is_no_dns_label_causes_a_warning(name: str) -> None:
+    """Consul #22382"""
+    assert "is not a DNS label" in agent(f'datacenter = "{name}"').warnings[0]
 
 
 def test_the_configuration_of_consuls_go_test_kit_starts() -> None:

@@ -23,3 +23,8 @@ class ProxyEnvironment:
     """Returns the paths by which the agent checks the service behind a sidecar."""
     wait_for_defaults: Callable[[str], Awaitable[None]] | None = None
     """Returns when the registration with this ID includes the settings of config entries."""
+
+    @property
+    def has_ipv6(self) -> bool:
+        """True if the default addresses of sidecars include those of IPv6."""
+        return ":" in self.address

@@ -21,6 +21,7 @@ from proconsul.domain.acl.requests import ACLTokenGetRequest
 from proconsul.domain.acl.types import ID_SECRET
 from proconsul.domain.config_entries import kinds
 from proconsul.domain.config_entries.destination import DestinationConfig
+from proconsul.domain.config_entries.upstream_config import as_config
 from proconsul.domain.discovery_chain.compile import with_stable_hash
 from proconsul.domain.discovery_chain.types import CompiledDiscoveryChain
 from proconsul.domain.errors import QUERY_NOT_FOUND
@@ -148,6 +149,16 @@ async def gateway_mode(query: ProxyQuery, kind: str, name: str) -> str:
     """Returns the mesh gateway mode of a `service-defaults` or `proxy-defaults` entry, or ""."""
     request = mesh_requests.ConfigEntryQuery(kind=kind, name=name)
     return gateway_mode_of((await query.next(methods.CONFIG_ENTRY_GET, request)).entry)
+
+
+async def upstream_limits(query: ProxyQuery, service: str) -> dict[str, int]:
+    """Returns `UpstreamConfig.Defaults.Limits` of a `service-defaults` entry."""
+    query.make_optional()
+    request = mesh_requests.ConfigEntryQuery(kind=kinds.SERVICE_DEFAULTS, name=service)
+    entry = (await query.next(methods.CONFIG_ENTRY_GET, request)).entry
+    central = entry.upstream_config if isinstance(entry, kinds.ServiceConfigEntry) else None
+    limits = central and central.defaults and central.defaults.limits
+    return as_config(limits) if limits else {}
 
 
 async def mesh(query: ProxyQuery) -> kinds.MeshConfigEntry:

@@ -39,6 +39,7 @@ def mesh_gateway_snapshot(
     trust, servers = inputs.get(fetch.trust), inputs.get(fetch.servers)
     datacenters = inputs.get(fetch.remote_datacenters)
     services = yield from _local_services(inputs, agent.datacenter)
+    limits = inputs.get_section("the limits", fetch.upstream_limits, gateway.service)
     if trust is None or servers is None or datacenters is None:
         return None
     timeout_s = Settings(gateway.proxy.config).seconds("connect_timeout_ms")
@@ -53,6 +54,7 @@ def mesh_gateway_snapshot(
         wan_federation=exposes_servers(gateway),
         connect_timeout_s=timeout_s or SERVICE_CONNECT_TIMEOUT_S,
         is_dns_logical=is_dns_logical(gateway),
+        limits=limits or None,
     )
 
 

@@ -37,7 +37,7 @@ def sidecar_snapshot(
     protocol = settings.text("protocol").lower() or inputs.get(fetch.protocol, service)
     collector, upstreams = Upstreams(inputs, agent.datacenter, trust), []
     for wanted in proxy.upstreams or ():
-        bind = _bind_of(wanted)
+        bind = _bind_of(wanted, agent)
         with inputs.section(bind.listener) as upstream:
             upstream.value = collector.collect(wanted, proxy.mesh_gateway.mode)
         if upstream.value is not None:
@@ -55,13 +55,13 @@ def sidecar_snapshot(
                 "inbound access", f"all calls are denied without the extension {extension.name}"
             )
             access = access_of((), default_allows=False)
-    host = settings.text("bind_address") or (
-        sidecar.address if sidecar.address and is_ip(sidecar.address) else ANY_ADDRESS
-    )
+    host = settings.text("bind_address") or (sidecar.address if is_ip(sidecar.address) else "")
+    port = settings.number("bind_port") or sidecar.port
+    ipv6_host = "::" if agent.has_ipv6 and not host else ""
     return SidecarSnapshot(
         trust=trust,
         leaf=leaf,
-        public=Bind(PUBLIC_LISTENER, host, settings.number("bind_port") or sidecar.port),
+        public=Bind(PUBLIC_LISTENER, host or ANY_ADDRESS, port, ipv6_host=ipv6_host),
         application=ClusterEndpoint(
             proxy.local_service_address or LOOPBACK, proxy.local_service_port
         ),
@@ -73,15 +73,18 @@ def sidecar_snapshot(
         interception=interception,
         exposed=(*(proxy.expose.paths or ()), *agent.exposed_checks(sidecar)),
         agent_address=agent.address,
+        has_ipv6=agent.has_ipv6,
         application_socket=proxy.local_service_socket_path or "",
     )
 
 
-def _bind_of(upstream: Upstream) -> Bind:
+def _bind_of(upstream: Upstream, agent: ProxyEnvironment) -> Bind:
     """The name is Consul's identifier of the upstream."""
     kind = f"{PREPARED_QUERY}:" if upstream.destination_type == PREPARED_QUERY else ""
     datacenter = f"?dc={upstream.datacenter}" if upstream.datacenter else ""
     name = f"{kind}{upstream.destination_name}{datacenter}"
     if path := upstream.local_bind_socket_path:
         return Bind(name, "", 0, path, int(upstream.local_bind_socket_mode or "0", 8))
-    return Bind(name, upstream.local_bind_address or LOOPBACK, upstream.local_bind_port)
+    if upstream.local_bind_address:
+        return Bind(name, upstream.local_bind_address, upstream.local_bind_port)
+    return Bind(name, LOOPBACK, upstream.local_bind_port, ipv6_host="::1" if agent.has_ipv6 else "")

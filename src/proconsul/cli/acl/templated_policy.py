@@ -39,6 +39,8 @@ UPDATE_FLAGS = (
 def given(parsed: Parsed, prefix: str = "") -> list[s.AclRow]:
     """Returns the templated policies that the `flags` with this prefix give. Raises CommandError."""
     flag = f"{prefix}templated-policy"
+    if not prefix and parsed[flag] and parsed[f"{flag}-file"]:
+        raise CommandError(f"Cannot combine -{flag} with -{flag}-file: put all of them in the file")
     return _policies(parsed[flag], parsed["var"], parsed[f"{flag}-file"])
 
 

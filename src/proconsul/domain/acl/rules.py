@@ -91,6 +91,8 @@ class PolicyRules(Struct, frozen=True):
     peering: str = ""
     unknown: tuple[str, ...] = ()
     """The first keys in the text that have no meaning, such as `servce` or `service.intention`."""
+    repeated: str = ""
+    """A key that is assigned twice in one block. In a stored policy the last value counts."""
 
     @property
     def levels(self) -> dict[str, str]:

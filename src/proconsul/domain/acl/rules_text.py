@@ -60,7 +60,23 @@ def _decoded(root: Items, syntax: Syntax) -> PolicyRules:
     keyring = _text(fields["keyring"], "keyring", "root.keyring")
     operator = _text(fields["operator"], "operator", "root.operator")
     shown = tuple(dict.fromkeys(key[:_KEY_CHARS_MAX] for key in unknown[:_UNKNOWN_KEYS_MAX]))
-    return PolicyRules(acl, keyring, operator, exact, prefix, mesh, peering, shown)
+    return PolicyRules(
+        acl, keyring, operator, exact, prefix, mesh, peering, shown, _repeated_key(root)
+    )
+
+
+def _repeated_key(block: Items) -> str:
+    """Returns the first key that has two values in the same block, or ""."""
+    seen = set()
+    for item in block.items:
+        if isinstance(item.value, Items) and (key := _repeated_key(item.value)):
+            return key
+        if isinstance(item.value, Literal) and item.keys:
+            *names, key = (token.value for token in item.keys)
+            if (path := (*names, key.casefold())) in seen:
+                return key[:_KEY_CHARS_MAX]
+            seen.add(path)
+    return ""
 
 
 def _by_field(root: Items) -> defaultdict[str, Items]:

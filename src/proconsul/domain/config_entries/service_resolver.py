@@ -93,12 +93,8 @@ class ServiceResolverConfigEntry(ConfigEntry, frozen=True, gc=False):
         failovers = self.failover or {}
         for subset in sorted(failovers):
             yield from _failover_problems(self, subset, failovers[subset])
-        for name, timeout_ns in (
-            ("Connect", self.connect_timeout_ns),
-            ("Request", self.request_timeout_ns),
-        ):
-            if timeout_ns and timeout_ns < 0:
-                yield f"Bad {name}Timeout '{format_duration_ns(timeout_ns)}', must be >= 0"
+        if self.connect_timeout_ns < 0:
+            yield f"Bad ConnectTimeout '{format_duration_ns(self.connect_timeout_ns)}', must be >= 0"
         if self.load_balancer:
             yield from self.load_balancer.problems()
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
-from urllib.parse import quote_plus
+from urllib.parse import quote_plus, unquote
 
 import msgspec
 
@@ -168,6 +168,11 @@ def _list_keys(api: HttpApi, req: ApiRequest, options: dict[str, Any]) -> Handle
 
 def _put(api: HttpApi, req: ApiRequest, write: dict[str, str]) -> HandlerResult:
     _require_key(req)
+    if api.config.validates_keys and _is_misleading(req.rest):
+        raise bad_request(
+            'invalid key name: it has ".." as a segment, or begins or ends with a space. '
+            "Use another name, or set disable_kv_key_validation"
+        )
     op, flags, expected_index, session = KV_SET, 0, 0, ""
     if req.params:
         _refuse_conflicting(req, "cas", "acquire", "release")
@@ -206,6 +211,11 @@ async def _apply(api: HttpApi, req: ApiRequest, request: KVSRequest) -> Response
 def _require_key(req: ApiRequest) -> None:
     if not req.rest:
         raise bad_request("Missing key name")
+
+
+def _is_misleading(key: str) -> bool:
+    """True if programs that make a path or a URL of the key would reach something else (CVE-2025-11392)."""
+    return key != key.strip(" ") or "/../" in f"/{unquote(key)}/"
 
 
 def _refuse_conflicting(req: ApiRequest, *names: str) -> None:

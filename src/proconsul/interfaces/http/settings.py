@@ -31,6 +31,7 @@ class HttpApiConfig(Struct, frozen=True):
     """True if all JSON is indented."""
     translate_wan_addrs: bool = False
     unprintable_paths_allowed: bool = False
+    validates_keys: bool = True
     acls_enabled: bool = False
     default_policy_allows: bool = True
     """`acl.default_policy`, which every response tells the client."""

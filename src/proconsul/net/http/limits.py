@@ -10,7 +10,7 @@ from proconsul.util import defaults
 class HttpLimits(Struct, frozen=True):
     """Limits for what a client may send, keep in memory, and delay."""
 
-    header_bytes_max: int = 64 * 1024
+    header_bytes_max: int = defaults.HTTP_HEADER_BYTES_MAX
     headers_max: int = 200
     body_bytes_max: int = 8 << 20
     spooled_bytes_max: int = 64 << 30
@@ -30,12 +30,12 @@ class HttpLimits(Struct, frozen=True):
     """Concurrent requests on one HTTP/2 connection, as in Go."""
     streams_bytes_max: int = 512 << 20
     """The requests of all HTTP/2 connections together, without their bodies. One client may use half."""
-    header_timeout_s: float = 10.0
+    header_timeout_s: float = defaults.HTTP_HEADER_TIMEOUT_S
     """From the first byte of a request to the end of its headers."""
-    body_timeout_s: float = 60.0
+    body_timeout_s: float = defaults.HTTP_TRANSFER_TIMEOUT_S
     """For a body, or for the next 256 KiB of a body in a temporary file."""
-    idle_timeout_s: float = 300.0
-    write_timeout_s: float = 60.0
+    idle_timeout_s: float = defaults.HTTP_IDLE_TIMEOUT_S
+    write_timeout_s: float = defaults.HTTP_TRANSFER_TIMEOUT_S
     """How long a client may take to receive the next 64 KiB of a response beyond the socket's buffer."""
     linger_s: float = 0.5
     """How long a client may continue to send a refused body, so that it can read the reason."""

@@ -29,6 +29,7 @@ from proconsul.server.acl.validator_cache import ValidatorCache
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, scan
 from proconsul.state.watch import QueryResult
+from proconsul.util.goquote import go_quote
 from proconsul.util.steps import Steps, map_rows
 
 Request = TypeVar("Request", bound=GoStruct)
@@ -149,5 +150,10 @@ class AclSystem:
             )
         except RulesError as error:
             raise RequestError(str(error)) from error
+        if parsed.repeated:
+            raise RequestError(
+                f"Failed to parse ACL rules: The argument {go_quote(parsed.repeated)} was already set. "
+                "Each argument can only be defined once"
+            )
         if parsed.warning:
             log.warning("%s: name=%s", parsed.warning, owner)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from proconsul.domain import catalog as c
 from proconsul.domain import options as o
@@ -33,6 +34,7 @@ from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, filter_rows
 
 _NOWHERE = QuerySource()
+_EXCLUDE_CRITICAL = 1
 
 
 class HealthEndpoints:
@@ -130,6 +132,10 @@ class HealthEndpoints:
                 found = QueryResult(index, rows, watch)
                 index, rows, watch = yield from merge_rows(store, found, merge_instance)
             rows = yield from wanted.select(rows)
+            if request.health_filter_type:
+                rows = yield from filter_rows(
+                    rows, partial(_is_healthy, request.health_filter_type)
+                )
             rows = near(self._context, request.source, rows, lambda row: row.node.node)
             result = QueryResult(index, {"nodes": rows}, watch)
             is_visible = name == request.service_name
@@ -150,6 +156,10 @@ class HealthEndpoints:
             Endpoint(methods.HEALTH_SERVICE_CHECKS, Cost.ROWS, self.service_checks),
             Endpoint(methods.HEALTH_SERVICE_NODES, Cost.ROWS, self.service_nodes),
         ]
+
+
+def _is_healthy(filter_type: int, row: c.CheckServiceNode) -> bool:
+    return not row.is_critical if filter_type == _EXCLUDE_CRITICAL else row.is_passing
 
 
 def _with_failover(store: Store, service: str, local: ScanResult) -> ScanResult:

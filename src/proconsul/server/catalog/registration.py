@@ -38,6 +38,8 @@ def prepared_service(service: c.NodeService) -> c.NodeService:
 def prepared_registration(request: c.RegisterRequest) -> c.RegisterRequest:
     """Returns the request with all defaults, and with all checks in `checks`. Raises `RequestError`."""
     service = request.service and prepared_service(request.service)
+    if service is not None and not service.id:
+        raise RequestError("Must provide service name (Service.Service)")
     given = filter(None, (*(request.checks or ()), request.check))
     checks = [_completed(check, request.node) for check in given]
     refuse(excess_in_checks(checks))

@@ -33,6 +33,7 @@ from proconsul.server.reads import RequestError, Scanner, meta, refuse
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.gateways import destinations
 from proconsul.state.tables import Tables
+from proconsul.state.virtual_ips import find
 from proconsul.state.virtual_ips import find as addresses_of
 from proconsul.state.watch import QueryResult
 from proconsul.util.gocase import go_lower
@@ -133,6 +134,8 @@ class VirtualIPs:
                 return v.ManualVIPsResponse(is_found)
             await allocation.enable(context)
             await allocation.reserve(context, [name])
+        if (row := find(self._store.tables, name)) and set(row.manual_ips or ()) == wanted:
+            return v.ManualVIPsResponse(found=True)  # a write would wake every transparent proxy
         return await allocation.assign_manual(context, name, sorted(wanted))
 
 

@@ -7,7 +7,7 @@ import gzip
 import json
 from collections.abc import Hashable
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 import pytest
 from http_asking import ask, get, make, put
@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from proconsul.domain import catalog as c
 from proconsul.domain import federation as f
 from proconsul.domain.errors import RETRY_ELSEWHERE, RETRY_LATER, DomainError
+from proconsul.domain.kv import DirEntry
 from proconsul.interfaces.http.routes import routes
 from proconsul.net.http import Request
 from proconsul.rpc import methods
@@ -172,9 +173,27 @@ def test_redirects_of_unclean_paths(target: str, location: str) -> None:
     assert f'<a href="{location}">Moved Permanently</a>.\n\n'.encode() == answer.body
 
 
+@pytest.mark.parametrize("key", ["a/../b", "..%2Fa", "a%2F%2E%2E", "..%252Fa", "%20a", "a%20"])
+def test_a_misleading_key_cannot_be_written_but_can_be_read_and_deleted(key: str) -> None:
+    """Consul #22850"""
+    api, agent = make()
+    refused = put(api, f"/v1/kv/{key}", "1")
+    assert (refused.status, agent.entries) == (400, {})
+    assert b"disable_kv_key_validation" in refused.body
+    agent.entries[unquote(key)] = DirEntry.of(unquote(key), b"old")
+    assert get(api, f"/v1/kv/{key}?raw").body == b"old"
+    assert asyncio.run(ask(api, "DELETE", f"/v1/kv/{key}")).body == b"true"
+    assert agent.entries == {}
+
+
+@pytest.mark.parametrize("key", ["a..b", "a/.../b", "a b", "a%2Fb", "ç+*%"])
+def test_a_key_may_have_dots_spaces_and_escapes_within(key: str) -> None:
+    assert put(make()[0], f"/v1/kv/{quote(key)}", "1").body == b"true"
+
+
 @pytest.mark.parametrize("key", ["a//b", "a/../b", "a/./b", "a//", "..", "/a", "a/.."])
 def test_every_key_is_written_read_listed_and_deleted(key: str) -> None:
-    api, agent = make()
+    api, agent = make(validates_keys=False)
     escaped = quote(key, safe="").replace(".", "%2E")
     targets = [escaped, key] if key.startswith("a/") and not key.endswith("..") else [escaped]
     for target in targets:

@@ -16,7 +16,9 @@ from proconsul.domain import intention as ixn
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.config_entries.messages import ConfigEntryDeleteResponse
+from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.operator import ServiceUsage, TransferLeaderResponse, Usage
+from proconsul.interfaces.http.acl.bodies import read_token
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
 from proconsul.util.errors import RemoteError
@@ -37,6 +39,13 @@ def test_responses_to_queries_say_that_no_stream_gave_them() -> None:
     api, _ = make()
     assert b"X-Consul-Query-Backend: blocking-query\r\n" in get(api, "/v1/kv/none").head
     assert b"Query-Backend" not in get(api, "/v1/agent/members").head
+
+
+def test_a_token_may_have_the_empty_name_that_the_go_client_sends() -> None:
+    """Consul #23444"""
+    assert read_token(b'{"Name": "", "Description": "d"}').description == "d"
+    with pytest.raises(GoDecodeError, match="Names of tokens are not supported"):
+        read_token(b'{"Name": "n"}')
 
 
 def test_the_version_is_that_of_consuls_api() -> None:

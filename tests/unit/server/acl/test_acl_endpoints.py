@@ -70,6 +70,27 @@ def test_tokens_get_ids_links_by_id_and_a_hash() -> None:
     assert updated.created_ns == NOW_NS
 
 
+@pytest.mark.parametrize(
+    "rules",
+    [
+        'acl = "deny" acl = "write"',
+        'key "a" { policy = "deny" Policy = "write" }',
+        '{"key": {"a": {"policy": "deny", "policy": "write"}}}',
+    ],
+)
+def test_a_key_with_two_values_is_refused_but_a_stored_policy_keeps_the_last(rules: str) -> None:
+    """Consul #21908"""
+    with pytest.raises(ProconsulError, match="Each argument can only be defined once"):
+        Asked().policy("p", rules=rules)
+    stored = authorizer([parse_rules(rules)], default_allow=False)
+    assert stored.acl_write() or stored.key_write("a")
+
+
+def test_a_policy_may_repeat_whole_blocks() -> None:
+    Asked().policy("p", rules='key "a" { policy = "deny" } key "a" { policy = "write" }')
+    Asked().policy("p", rules='{"key": [{"a": {"policy": "deny"}}, {"a": {"policy": "write"}}]}')
+
+
 def test_tokens_that_end() -> None:
     asked = Asked()
     token = asked.token(expiration_ttl_ns=HOUR_NS)

@@ -89,6 +89,9 @@ def test_addresses_are_stored_only_once_they_are_needed(monkeypatch: pytest.Monk
             await until(lambda: len(server.store.tables.virtual_ips) == 3)
             assert not (await assign("missing", "10.0.0.1")).found
             await assign("other", "10.0.0.1")
+            before = server.store.tables.virtual_ips["", "other"]
+            assert (await assign("other", "10.0.0.1")).found
+            assert server.store.tables.virtual_ips["", "other"] == before  # Consul #21909
             assert (await assign("db", "10.0.0.1")).unassigned_from == [
                 v.AddressOwner(ServiceName("other"))
             ]

@@ -19,6 +19,7 @@ from proconsul.domain.golang.parse import (
 from proconsul.domain.json_decode import decode_struct
 from proconsul.util.errors import WireError
 from proconsul.util.goquote import go_quote
+from proconsul.util.unsupported import TOKEN_NAMES
 from proconsul.wire.gotime import (
     ZERO_TIME_NS,
     encode_time,
@@ -37,6 +38,8 @@ def read_token(body: bytes) -> t.ACLToken:
     """Decodes the body of a request that writes a token. Raises `GoDecodeError`."""
     value = _object(body, "struct { ExpirationTTL interface {}; Hash string; *structs.Alias }")
     expires, created = value.pop("expirationtime", None), value.pop("createtime", None)
+    if value.pop("Name", None):  # the Go client of Consul 1.22.7 always sends the field
+        raise GoDecodeError(TOKEN_NAMES)
     row = decode_struct(value, t.ACLToken)
     return replace(
         row,
