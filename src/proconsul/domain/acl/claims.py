@@ -72,6 +72,9 @@ class JwtConfig(GoStruct, frozen=True, gc=False):
 class MappedClaims(Struct, frozen=True):
     """The claims that selectors see. Those that a JWT lacks have no key."""
 
+    STRICT_MATCHES = True
+    """A missing claim matches no pattern. Otherwise it would get what `^admin-` grants."""
+
     value: dict[str, str]
     list: dict[str, builtins.list[str]]
 

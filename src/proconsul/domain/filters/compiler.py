@@ -26,13 +26,14 @@ _NEGATED = {
     Operator.NOT_MATCHES: Operator.MATCHES,
 }
 _FALSE_WHERE_MISSING = frozenset({Operator.EQUAL, Operator.IS_NOT_EMPTY, Operator.IN})
+"""In go-bexpr, `matches` is true for a missing key. It is false if the type of row sets `STRICT_MATCHES`."""
 _INT_BITS = 63
 
 
 def build_filter(expression: str, row: type[msgspec.Struct], lenient: bool) -> Filter:
     """Compiles an expression. Raises `FilterError`."""
     tree = parse(expression)
-    compiler = _Compiler(fields_of(row))
+    compiler = _Compiler(row)
     try:
         test = compiler.test(tree)
     except FilterError as error:
@@ -43,8 +44,11 @@ def build_filter(expression: str, row: type[msgspec.Struct], lenient: bool) -> F
 
 
 class _Compiler:
-    def __init__(self, fields: StructType) -> None:
-        self._fields = fields
+    def __init__(self, row: type[msgspec.Struct]) -> None:
+        self._fields = fields_of(row)
+        self._false_where_missing = _FALSE_WHERE_MISSING
+        if getattr(row, "STRICT_MATCHES", False):
+            self._false_where_missing |= {Operator.MATCHES}
         self.comparisons = self._regexps_size = 0
 
     def test(self, tree: Expression) -> Test:
@@ -56,8 +60,8 @@ class _Compiler:
                 return _joined([self.test(part) for part in parts], until=isinstance(tree, Either))
             case Match():
                 self.comparisons += 1
-                leaf = self._leaf(tree)
-                return _selected(self._fields, tree.selector, tree.operator, leaf)
+                missing = tree.operator not in self._false_where_missing
+                return _selected(self._fields, tree.selector, missing, self._leaf(tree))
 
     def _leaf(self, match: Match) -> Test:
         """Returns the comparison at the end of a selector, with the same checks as go-bexpr."""
@@ -133,23 +137,22 @@ def _contains(wanted: str) -> Test:
     return holds
 
 
-def _selected(at: Fields, selector: tuple[str, ...], operator: Operator, leaf: Test) -> Test:
-    """Applies `leaf` to what `selector` finds in each value."""
+def _selected(at: Fields, selector: tuple[str, ...], missing: bool, leaf: Test) -> Test:
+    """Applies `leaf` to what `selector` finds in each value. The result is `missing` if it finds nothing."""
     if not selector:
         return leaf
     name, rest = selector[0], selector[1:]
-    missing = operator not in _FALSE_WHERE_MISSING
     match at:
         case Sequence(of) if of is not None:
-            return _in_any(_selected(of, selector, operator, leaf))
+            return _in_any(_selected(of, selector, missing, leaf))
         case Mapping(of) if of is not None:
-            inner = _selected(of, rest, operator, leaf)
+            inner = _selected(of, rest, missing, leaf)
             return lambda value, meter: (
                 inner(value[name], meter) if value and name in value else missing
             )
         case StructType(fields):
             attribute, below = fields[name]
-            inner = _selected(below, rest, operator, leaf)
+            inner = _selected(below, rest, missing, leaf)
             get = attrgetter(attribute)
             return lambda value, meter: inner(get(value), meter) if value else missing
         case _:

@@ -265,3 +265,26 @@ async def test_a_login_needs_a_known_method_and_no_token(tmp_path: Path) -> None
         ):
             with pytest.raises(ProconsulError, match=message):
                 await world.rpc("dc1", methods.ACL_LOGIN, **fields)
+
+
+@on_a_loop
+async def test_a_missing_claim_satisfies_no_comparison_but_only_its_negation(
+    tmp_path: Path,
+) -> None:
+    comparisons = {
+        'value.team matches "^admin-"': 'value.team not matches "^admin-"',
+        'value.team matches ".*"': 'not value.team matches ".*"',
+        'value.team == "admin-a"': 'value.team != "admin-a"',
+        "value.team contains admin": "value.team not contains admin",
+        "root in list.groups": "root not in list.groups",
+        "list.groups is not empty": "list.groups is empty",
+    }
+    async with federation(tmp_path, 1) as world:
+        await set_method(world, "dc1")
+        for number, (comparison, negation) in enumerate(comparisons.items()):
+            await bind(world, "dc1", name=f"yes-{number}", selector=comparison)
+            await bind(world, "dc1", name=f"no-{number}", selector=negation)
+        for claims, prefix in (({}, "no"), ({"team": "admin-a", "groups": ["root"]}, "yes")):
+            token = await login(world, "dc1", **claims)
+            names = {identity.service_name for identity in token.service_identities}
+            assert names == {f"{prefix}-{number}" for number in range(len(comparisons))}
