@@ -39,8 +39,8 @@ ROWS_MAX = 1024
 TTL_FRACTION = 20
 """While ACLs change all the time, cached rows still live for this part of `token_ttl`."""
 INDEX_WITHOUT_TOKENS = 1
-"""The index of a response from servers that never had a token. They may be about to copy the primary's, so a
-client does not cache that they do not know one."""
+"""The index of a response from servers that never had a token. They may be about to copy the primary's, so
+their refusal does not count during an outage."""
 
 
 class Environment(NamedTuple):
@@ -178,15 +178,18 @@ class RemoteRows:
     # -- tokens ----------------------------------------------------------------------------
 
     async def token(self, secret: str, until: Until) -> ACLToken | None:
-        """A token, or None if it does not exist. Raises `AclRemoteError`, `PermissionDeniedError`."""
+        """A token, or None if it does not exist. Raises `AclRemoteError`, `PermissionDeniedError`.
+
+        A refusal counts again only while no server responds: the token may just not have been replicated.
+        """
         known, metrics, now = self.tokens.get(secret), self._env.metrics, self._env.monotonic
-        if known is not None and self.tokens.is_fresh(known):
+        if known is not None and known.value and self.tokens.is_fresh(known):
             metrics.incr("consul.acl.token.cache_hit", 1)
             until.limit(known.at + self.tokens.ttl_s)
             return known.value
         metrics.incr("consul.acl.token.cache_miss", 1)
         call = self._shared(("token", secret), lambda: self._fetch_token(secret, known))
-        if known is not None and self._refreshes_in_background:
+        if known is not None and known.value and self._refreshes_in_background:
             until.limit(now())
             return known.value
         token: ACLToken | None = await _result(call)
@@ -223,6 +226,8 @@ class RemoteRows:
                 return None
             if known is not None and self._extends:
                 self.tokens.put(secret, known.value)
+                return known.value
+            if known is not None and self.tokens.is_fresh(known):
                 return known.value
             self.tokens.forget(secret)
             raise AclRemoteError(error) from error

@@ -154,7 +154,7 @@ class TokenResolver:
         is_final, token = self._source.token(secret)
         if is_final or (cached := self._remote.tokens.get(secret)) is None:
             return is_final, token
-        return cached.value is not None or self._remote.tokens.is_fresh(cached), cached.value
+        return cached.value is not None, cached.value
 
     async def roles_of(self, secret: str) -> tuple[ACLToken, list[ACLRole]]:
         """Returns a token and its roles.

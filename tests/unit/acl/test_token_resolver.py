@@ -186,24 +186,33 @@ def test_unknown_and_root_tokens_are_refused() -> None:
     play(scene)
 
 
-@pytest.mark.parametrize(("index", "is_found"), [(1, True), (7, False)])
-def test_an_unknown_token_is_asked_for_again_while_servers_have_not_copied_any(
-    index: int, *, is_found: bool
+@pytest.mark.parametrize("index", [None, 1, 7])
+@pytest.mark.parametrize("down_policy", ["extend-cache", "async-cache"])
+def test_a_token_that_was_too_new_works_as_soon_as_the_servers_have_it(
+    index: int | None, down_policy: str
 ) -> None:
-    """Otherwise a gateway in a new secondary started after `token_ttl` only."""
+    """Consul #12885."""
 
     async def scene() -> None:
-        world = World()
+        world = World(down_policy=down_policy)
         world.servers.index_without = index
         with pytest.raises(errors.AclNotFoundError):
             await world.resolver.resolve("new")
-        world.servers.index_without = None
         world.servers.tokens["new"] = TOKEN
-        if is_found:
-            assert await world.reads("new")
-            return
-        with pytest.raises(errors.AclNotFoundError):
-            await world.resolver.resolve("new")
+        assert world.resolver.peek("new") == (False, None)
+        assert await world.reads("new")
+
+    play(scene)
+
+
+@pytest.mark.parametrize("down_policy", ["extend-cache", "allow"])
+def test_a_refused_token_stays_refused_when_the_servers_fail(down_policy: str) -> None:
+    async def scene() -> None:
+        world = World(default_policy="allow", down_policy=down_policy)
+        for failure in (None, errors.NoServersError()):
+            world.servers.failure = failure
+            with pytest.raises(errors.AclNotFoundError):
+                await world.resolver.resolve("deleted")
 
     play(scene)
 
