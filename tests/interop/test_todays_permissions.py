@@ -146,3 +146,47 @@ def test_the_default_intention_policy_overrides_that_of_acls(agent: AgentProcess
     assert call_json(agent, "POST", "/v1/agent/connect/authorize", call)["Authorized"]
     check = "connect/intentions/check?source=other&destination=web"
     assert json.loads(send(agent, check, "web")[1])["Allowed"]
+
+
+def test_a_header_reports_hidden_rows_to_tokens_whatever_the_filter(agent: AgentProcess) -> None:
+    """Consul #11569. If the filter counted, the header would answer questions about hidden rows."""
+
+    def put(path: str, body: Any) -> str:
+        status, text = send(agent, path, "master", "PUT", body)
+        assert status == 200, text
+        return text
+
+    def told(path: str, method: str = "GET", body: Any = None) -> list[str]:
+        target = f"/v1/{path}{'&' if '?' in path else '?'}token="
+        heads = {
+            name: agent.request(method, target + SECRETS[name], body)[1]
+            for name in ("", "key", "master")
+        }
+        return [name for name, head in heads.items() if "filtered-by-acls" in str(head).lower()]
+
+    put("kv/folder/secret", "")
+    send(agent, "query", "master", "POST", {"Name": "find", "Service": {"Service": "consul"}})
+    put("agent/service/register", {"Name": "local", "Check": {"TTL": "1h"}})
+    put("event/fire/deploy", "")
+    session = json.loads(put("session/create", {"Node": "n", "Checks": [], "NodeChecks": []}))["ID"]
+    until(lambda: told("event/list"))
+    paths = (
+        "catalog/nodes", "catalog/nodes?filter=Node==none", "catalog/services", "catalog/services?cached",
+        "catalog/services?filter=ServicePort==9", "catalog/service/web", "catalog/node/n",
+        "catalog/node-services/n", "health/service/web", "health/service/web?cached", "health/checks/web",
+        "health/node/n", "health/state/any?filter=Node==none", "kv/folder?recurse", "kv/?keys", "query",
+        "query/find/execute", "session/list", "session/node/n", f"session/info/{session}",
+        "config/service-defaults", "config/service-defaults?filter=Name==none", "connect/intentions",
+        "internal/ui/nodes", "internal/ui/services", "agent/services?filter=Port==9", "agent/checks",
+        "agent/members", "event/list",
+    )  # fmt: skip
+    assert [path for path in paths if told(path) != ["key"]] == []
+    for verb, key in (("get", "folder/secret"), ("get-tree", "folder")):
+        assert told("txn", "PUT", [{"KV": {"Verb": verb, "Key": key}}]) == ["key"]
+    for path in (
+        "health/service/none",
+        "catalog/node/none",
+        "kv/none?recurse",
+        "session/node/none",
+    ):
+        assert told(path) == []

@@ -44,6 +44,8 @@ class Result(NamedTuple):
 
     raft_index: int
     content: Any
+    is_filtered: bool = False
+    """It is no part of the content, because hidden rows must not wake a watcher."""
 
 
 async def result_of(call: Call, request: Any) -> Result:
@@ -53,7 +55,7 @@ async def result_of(call: Call, request: Any) -> Result:
         return Result(0, str(error))
     del fields["last_contact_ns"]
     fields.pop("versions", None)  # these are indexes too, and may rise without a change
-    return Result(fields.pop("index"), fields)
+    return Result(fields.pop("index"), fields, bool(fields.pop("is_filtered")))
 
 
 class Watcher:
@@ -199,6 +201,8 @@ class WatchedServer:
     async def _check_view(self, request: Any, fresh: Result) -> None:
         found = await self.client.views.read(replace(request, allow_stale=True))
         assert found.nodes == fresh.content["nodes"], f"the view is stale: {request}"
+        if fresh.is_filtered or not (request.tag_filter or request.node_meta_filters):
+            assert bool(found.is_filtered) == fresh.is_filtered, request
         assert found.index <= fresh.raft_index  # an index may also rise without a change
         if self._token == "management" and not request.ingress:
             assert isinstance(found, ViewResponse), f"there is no view: {request}"

@@ -102,7 +102,7 @@ class FakeAgent:
         return True
 
     async def self_info(self, token: str) -> Any:
-        return {"Config": {"NodeName": "n1"}, "Member": (await self.members(False, token))[0]}
+        return {"Config": {"NodeName": "n1"}, "Member": (await self.members(False, token))[0][0]}
 
     async def members(self, wan: bool, token: str) -> Any:
         name = "n1.dc1" if wan else "n1"
@@ -112,10 +112,10 @@ class FakeAgent:
                 status=1, protocol_min=1, protocol_max=5, protocol_cur=2,
                 delegate_min=2, delegate_max=5, delegate_cur=4,
             )
-        ]  # fmt: skip
+        ], False  # fmt: skip
 
     async def services(self, token: str) -> Any:
-        return self.local.services()
+        return self.local.services(), False
 
     async def reads_node(self, token: str) -> bool:
         return token != "narrow"
@@ -127,7 +127,7 @@ class FakeAgent:
         return [one for _, one in sorted(self.local.services().items()) if one.service == name]
 
     async def checks(self, token: str) -> Any:
-        return self.local.checks()
+        return self.local.checks(), False
 
     async def add_service(self, definition: Any, **how: Any) -> None:
         self.calls.append(("add_service", (definition, how)))

@@ -17,7 +17,7 @@ from proconsul.acl.remote_rows import AclRemoteError, Environment, RemoteRows, U
 from proconsul.acl.settings import AclSettings
 from proconsul.acl.token_rows import TokenRows, TokenSource
 from proconsul.domain import errors
-from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer
+from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer, DownPolicy
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.rules import NO_RULES, PolicyRules, RulesError, Syntax, merge_rules
 from proconsul.domain.acl.types import ACLPolicy, ACLRole, ACLToken
@@ -62,7 +62,7 @@ class TokenResolver:
         # The other values extend the cache. For tokens that it lacks, the default policy counts as in Consul.
         down = {"allow": True, "deny": False}.get(settings.down_policy, allow)
         self._default_allow = allow
-        self._down = Authorizer(NO_RULES, default_allow=down)
+        self._down = DownPolicy(NO_RULES, default_allow=down)
         self._known: dict[str, tuple[Authorizer, float | None]] = {}
         self._following = False
         self._changes = 0

@@ -7,6 +7,7 @@ service from changing another service on the same machine.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Generic, NamedTuple, TypeVar
 
 from proconsul.acl.resolver import ENTRIES_MAX, ROOTS, RootDeniedError, TokenResolver
 from proconsul.agent.local_state import LocalState
@@ -27,8 +28,17 @@ from proconsul.domain.errors import DomainError, PermissionDeniedError
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
 
+T = TypeVar("T")
+
 TOKEN_CHARS_MAX = 1024
 """Far more than a UUID has. The limit exists because agents also cache tokens that do not exist."""
+
+
+class Visible(NamedTuple, Generic[T]):
+    """The rows that a caller may read, and whether to tell it that there are others."""
+
+    rows: T
+    is_filtered: bool
 
 
 class Access:
@@ -129,14 +139,16 @@ class Access:
 
     # -- reads -----------------------------------------------------------------------------
 
-    async def services(self, token: str) -> dict[str, NodeService]:
+    async def services(self, token: str) -> Visible[dict[str, NodeService]]:
         """The services of this agent that the caller may read, by ID."""
         authorizer = await self.authorizer(token)
-        return {
+        services = self._local.services()
+        shown = {
             service_id: service
-            for service_id, service in self._local.services().items()
+            for service_id, service in services.items()
             if authorizer.service_read(service.service)
         }
+        return Visible(shown, len(shown) < len(services) and authorizer.reports_filtering(token))
 
     async def services_named(self, token: str, name: str) -> list[NodeService]:
         """All instances of a service on this agent, sorted by ID."""
@@ -148,15 +160,17 @@ class Access:
         """Returns True if the caller may read this node and its own checks."""
         return (await self.authorizer(token)).node_read(self._node)
 
-    async def checks(self, token: str) -> dict[str, HealthCheck]:
+    async def checks(self, token: str) -> Visible[dict[str, HealthCheck]]:
         """The checks of this agent that the caller may read, by ID."""
         authorizer = await self.authorizer(token)
         reads_node = authorizer.node_read(self._node)
-        return {
+        checks = self._local.checks()
+        shown = {
             check_id: check
-            for check_id, check in self._local.checks().items()
+            for check_id, check in checks.items()
             if (authorizer.service_read(check.service_name) if check.service_name else reads_node)
         }
+        return Visible(shown, len(shown) < len(checks) and authorizer.reports_filtering(token))
 
     # -- registrations ---------------------------------------------------------------------
 

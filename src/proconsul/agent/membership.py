@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from proconsul.agent.access import Access
+from proconsul.agent.access import Access, Visible
 from proconsul.agent.core import AgentCore
 from proconsul.domain.definitions import DefinitionError
 from proconsul.gossip.core.serf import Member, SerfError
@@ -20,12 +20,13 @@ class AgentMembership:
     def __init__(self, datacenter: str, core: AgentCore, access: Access) -> None:
         self._datacenter, self._core, self._access = datacenter, core, access
 
-    async def members(self, wan: bool, token: str) -> list[Member]:
+    async def members(self, wan: bool, token: str) -> Visible[list[Member]]:
         """Returns the members that the caller may see. An agent without a WAN pool has no WAN members."""
         authorizer = await self._access.authorizer(token)
         pool = self._core.wan if wan else self._core.lan
         members = pool.members() if pool is not None else ()
-        return [member for member in members if authorizer.node_read(member.name)]
+        shown = [member for member in members if authorizer.node_read(member.name)]
+        return Visible(shown, len(shown) < len(members) and authorizer.reports_filtering(token))
 
     async def join(self, address: str, wan: bool, token: str) -> None:
         """Join the pool of the agent at `address`. Raises `SerfError`."""

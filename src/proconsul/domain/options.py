@@ -49,6 +49,8 @@ class QueryMeta(GoStruct, frozen=True, gc=False):
     last_contact_ns: Int64 = 0
     known_leader: bool = False
     consistency_level: str = ""
+    is_filtered: bool | UnsetType = field(default=UNSET, name="ResultsFilteredByACLs")
+    """True if ACLs have hidden rows from a caller with a token. It does not affect `index`."""
 
 
 class QuerySource(GoStruct, frozen=True, gc=False):

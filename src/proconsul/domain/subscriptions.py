@@ -62,6 +62,8 @@ class ViewEvent(GoStruct, frozen=True, gc=False):
     """Each is an encoded `CheckServiceNode`."""
     deletes: list[list[str]] | None = None
     """Each is a node's name and a service's ID."""
+    is_filtered: bool = False
+    """True if ACLs hide some of the instances now."""
 
 
 class ChannelEvents(GoStruct, frozen=True, gc=False):

@@ -17,13 +17,15 @@ from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import encode
 from proconsul.domain.options import QueryOptions
 from proconsul.runtime.single_flight import SingleFlight
+from proconsul.server.acl.filtering import AclFilter
 from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps
 
 ScanResult: TypeAlias = QueryResult[dict[str, Any]]
 """Its value has the fields of the response."""
-Scan: TypeAlias = Callable[[], ScanResult | Steps[ScanResult]]
+Scan: TypeAlias = Callable[[AclFilter], ScanResult | Steps[ScanResult]]
+"""Each evaluation gets a new filter for the caller."""
 
 ENTRIES_MAX = 512
 """How many results are cached between two commits."""
@@ -39,7 +41,7 @@ class QueryCache:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._version = -1
-        self._flights: dict[tuple[str, Authorizer, bytes], SingleFlight[ScanResult]] = {}
+        self._flights: dict[tuple[str, Authorizer, bool, bytes], SingleFlight[ScanResult]] = {}
         self._rows = 0
 
     def __len__(self) -> int:
@@ -52,11 +54,12 @@ class QueryCache:
         if self._version != self._store.version:
             self._clear()
         encoded = encode(replace(request, token="", min_query_index=0, max_query_time_ns=0))
-        key = method, authorizer, encoded  # another authorizer may see other rows
+        acl = AclFilter(authorizer, request.token)
+        key = method, authorizer, acl.reports, encoded  # another authorizer may see other rows
         if (flight := self._flights.get(key)) is None:
             if len(self._flights) >= ENTRIES_MAX or self._rows > ROWS_MAX:
                 self._clear()
-            flight = SingleFlight.of_steps(partial(self._evaluate, query))
+            flight = SingleFlight.of_steps(partial(self._evaluate, query, acl))
             if len(encoded) <= REQUEST_BYTES_MAX:
                 self._flights[key] = flight
         return flight
@@ -64,8 +67,8 @@ class QueryCache:
     def _clear(self) -> None:
         self._flights, self._rows, self._version = {}, 0, self._store.version
 
-    def _evaluate(self, query: Scan) -> Steps[ScanResult]:
-        result = query()
+    def _evaluate(self, query: Scan, acl: AclFilter) -> Steps[ScanResult]:
+        result = query(acl)
         if isinstance(result, Generator):
             result = yield from result
         self._rows += sum(map(_count_rows, result.value.values()))

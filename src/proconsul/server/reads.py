@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from typing import Any, TypeVar
 
@@ -12,10 +12,11 @@ from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.rpc.blocking import BlockingQuery, block, wait_s
 from proconsul.rpc.dependencies import current
 from proconsul.rpc.table import Call
+from proconsul.server.acl.filtering import AclFilter
 from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import QueryCache, Scan, ScanResult
 from proconsul.state.watch import QueryResult, Watch
-from proconsul.util.steps import Steps, filter_rows
+from proconsul.util.steps import Steps
 
 T = TypeVar("T")
 M = TypeVar("M", bound=QueryMeta)
@@ -71,22 +72,22 @@ async def read(
 
 def select_rows(
     *,
-    fetch: Callable[[], QueryResult[Iterable[T]] | Steps[QueryResult[Iterable[T]]]],
-    visible: Callable[[T], bool] | None,
+    fetch: Callable[[AclFilter], QueryResult[Collection[T]] | Steps[QueryResult[Collection[T]]]],
+    visible: Callable[[T], bool],
     wanted: Filter = EVERYTHING,
     build: Callable[[list[T]], dict[str, Any]],
 ) -> Scan:
     """Returns the usual query over many rows, which filters them in steps.
 
-    `fetch` reads the rows from the state. `visible` is the ACL check for one row, or None if the caller may
-    see all. `wanted` is the request's filter. `build` returns the fields of the response.
+    `fetch` reads the rows from the state. `visible` is the ACL check for one row. `wanted` is the request's
+    filter. `build` returns the fields of the response.
     """
 
-    def query() -> Steps[ScanResult]:
-        result = fetch()
+    def query(acl: AclFilter) -> Steps[ScanResult]:
+        result = fetch(acl)
         index, found, watch = result if isinstance(result, QueryResult) else (yield from result)
-        rows = list(found) if visible is None else (yield from filter_rows(found, visible))
-        return QueryResult(index, build((yield from wanted.select(rows))), watch)
+        rows = yield from acl.rows(found, visible)
+        return acl.result(index, build((yield from wanted.select(rows))), watch)
 
     return query
 

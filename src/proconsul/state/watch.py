@@ -298,6 +298,12 @@ class Watch:
         if registration is not None:
             self._registry.unregister(registration)
 
+    def cached_while(self, condition: Callable[[], bool]) -> Watch:
+        """Makes `is_current` also depend on a condition that wakes nobody. Returns this watch."""
+        if (index_now := self._index_now) is not None:
+            self._index_now = lambda: index_now() if condition() else 0
+        return self
+
     def merged(self, other: Watch) -> Watch:
         """A watch that fires when either would."""
         both = Watch(self._registry, (*self._keys, *other._keys))

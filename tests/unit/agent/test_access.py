@@ -186,13 +186,13 @@ def test_a_check_follows_only_services_that_the_caller_may_read() -> None:
 def test_only_what_may_be_read_is_shown() -> None:
     async def scene() -> None:
         access = world()
-        assert list(await access.services("web")) == ["web1"]
-        assert list(await access.services("db")) == []
+        assert list((await access.services("web")).rows) == ["web1"]
+        assert list((await access.services("db")).rows) == []
         assert [one.id for one in await access.services_named("web", "web")] == ["web1"]
         with pytest.raises(errors.PermissionDeniedError):
             await access.services_named("db", "web")
-        assert list(await access.checks("web")) == ["up"]
-        assert list(await access.checks("node")) == ["disk"]
+        assert list((await access.checks("web")).rows) == ["up"]
+        assert list((await access.checks("node")).rows) == ["disk"]
 
     asyncio.run(scene())
 
@@ -202,9 +202,9 @@ def test_only_members_that_may_be_read_are_shown() -> None:
         members = [Member(name, ("10.0.0.1", 1), {}, MemberStatus.ALIVE) for name in ("me", "you")]
         core = SimpleNamespace(lan=SimpleNamespace(members=lambda: members), wan=None)
         membership = AgentMembership("dc1", core, world())
-        assert await membership.members(False, "reader") == members
-        assert await membership.members(False, "node") == members[:1]
-        assert await membership.members(True, "reader") == []
+        assert (await membership.members(False, "reader")).rows == members
+        assert (await membership.members(False, "node")).rows == members[:1]
+        assert (await membership.members(True, "reader")).rows == []
 
     asyncio.run(scene())
 

@@ -158,8 +158,8 @@ def test_registrations_reach_the_catalog_and_reports_follow(tmp_path: Path) -> N
             await changed
             await agent.local.service_changed("web", 0.01)
             await until(lambda: set(statuses(server, "s1")) == {"serfHealth", c.NODE_MAINTENANCE})
-            assert await agent.access.services("") == {}
-            assert set(await agent.access.checks("")) == {c.NODE_MAINTENANCE}
+            assert (await agent.access.services("")).rows == {}
+            assert set((await agent.access.checks("")).rows) == {c.NODE_MAINTENANCE}
             assert await agent.access.visible_service("", "web") is None
 
     _run(test)
@@ -241,7 +241,7 @@ def test_others_are_served_while_a_registration_waits_for_the_disk(
             registrations = asyncio.ensure_future(register(agent))
             await serve(registrations)
             await registrations
-            assert {"service:web", "disk"} <= set(await agent.access.checks(""))
+            assert {"service:web", "disk"} <= set((await agent.access.checks("")).rows)
 
     _run(test)
 
@@ -258,8 +258,8 @@ def test_views_for_http_and_info() -> None:
             stats = agent.stats()
             assert stats["agent"]["check_ttls"] == "0"
             assert stats["raft"]["state"] == "Leader"
-            assert [m.name for m in await agent.membership.members(False, "")] == ["s1"]
-            assert list(await agent.membership.members(True, "")) == []
+            assert [m.name for m in (await agent.membership.members(False, "")).rows] == ["s1"]
+            assert list((await agent.membership.members(True, "")).rows) == []
             with pytest.raises(SerfError, match="Must be a server to join WAN"):
                 await agent.membership.join("127.0.0.1:1", True, "")
             with pytest.raises(DefinitionError, match="No node found with name 'x'"):

@@ -35,7 +35,7 @@ class World:
         self.reads = QueryCache(self.store)
         self.steps, self.count, self.ended = steps, 0, 0
 
-    def evaluate(self) -> Steps[ScanResult]:
+    def evaluate(self, _acl: object) -> Steps[ScanResult]:
         self.count += 1
         mine = self.count
         for _ in range(self.steps):
@@ -152,7 +152,7 @@ def test_responses_with_many_rows_are_not_all_kept() -> None:
     async def run() -> None:
         world = World()
 
-        def many() -> Steps[ScanResult]:
+        def many(_acl: object) -> Steps[ScanResult]:
             yield
             return QueryResult(7, {"rows": [0] * (ROWS_MAX // 3)}, world.store.autopilot().watch)
 

@@ -11,6 +11,7 @@ import random
 from collections.abc import Awaitable, Callable
 from contextvars import Context
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.agent.views.channel import SendToServer, ViewChannel
@@ -254,7 +255,7 @@ async def _select(
     request: ServiceSpecificRequest, view: View, contact: tuple[bool, int]
 ) -> ViewResponse | None:
     """Returns the rows that a request wants, or None if a server has to add an error or a failover."""
-    rows, index = view.rows, view.index
+    rows, index, is_filtered = view.rows, view.index, view.is_filtered
     if rows is None:
         return None
     tags, meta = frozenset(map(go_lower, request.wanted_tags())), request.node_meta_filters
@@ -273,5 +274,9 @@ async def _select(
     if request.with_failover and not any(row.is_passing for row in rows):
         return None
     return ViewResponse(
-        nodes=rows, index=index, known_leader=contact[0], last_contact_ns=contact[1]
+        nodes=rows,
+        index=index,
+        is_filtered=is_filtered or UNSET,
+        known_leader=contact[0],
+        last_contact_ns=contact[1],
     )

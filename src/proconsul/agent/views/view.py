@@ -32,8 +32,8 @@ class View:
     """The rows that the events of a subscription add up to, and the readers that wait for them."""
 
     __slots__ = (
-        "_instances", "authorizer", "id", "idle_s", "index", "is_live", "is_refused", "key", "lost_at",
-        "rows", "serial", "size", "waiters",
+        "_instances", "authorizer", "id", "idle_s", "index", "is_filtered", "is_live", "is_refused", "key",
+        "lost_at", "rows", "serial", "size", "waiters",
     )  # fmt: skip
 
     def __init__(self, view_id: int, key: ViewKey) -> None:
@@ -42,8 +42,10 @@ class View:
         self.rows: list[CheckServiceNode] | None = None
         """In the order of the ordinary query, or None without a snapshot. A change makes a new list."""
         self.index = 0
+        self.is_filtered = False
+        """True if ACLs hide some of the instances."""
         self.serial = 0
-        """Grows whenever `rows` or `index` change."""
+        """Grows whenever `rows`, `index` or `is_filtered` change."""
         self.size = 0
         """The encoded size of the rows, in bytes."""
         self.is_live = False
@@ -87,7 +89,8 @@ class View:
             self._instances, self.rows = instances, [row for row, _ in instances.values()]
             self.size = sum(size for _, size in instances.values())
             self.serial += 1
-        self.serial += self.index != event.index
+        self.serial += self.index != event.index or self.is_filtered != event.is_filtered
+        self.is_filtered = event.is_filtered
         self.index, self.is_live = event.index, self.rows is not None
         self.wake()
 

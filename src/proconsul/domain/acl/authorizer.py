@@ -34,6 +34,7 @@ from proconsul.domain.acl.rules import (
     merge_rules,
 )
 from proconsul.domain.errors import PermissionDeniedError
+from proconsul.util.defaults import ANONYMOUS_SECRET
 
 UNPRIVILEGED_BYTES_MAX, UNPRIVILEGED_VALUES_MAX = 64 * 1024, 16_384
 """Larger requests are decoded only after `require_for_large_request`."""
@@ -75,6 +76,10 @@ class Authorizer:
     def is_unrestricted(self) -> bool:
         """Returns True if there are no ACLs, so that callers may skip their checks of single rows."""
         return False
+
+    def reports_filtering(self, token: str) -> bool:
+        """Returns True if the sender of `token` may learn that rows were hidden. Anonymous ones may not."""
+        return token not in {"", ANONYMOUS_SECRET} and not self.is_unrestricted()
 
     def acl_read(self) -> bool:
         return self._acl >= MAY_READ
@@ -241,6 +246,14 @@ class AllowAll(Authorizer):
     @override
     def service_read(self, service: str) -> bool:
         return True
+
+
+class DownPolicy(Authorizer):
+    """The authorizer of a token that no server could check, and that may therefore be invented."""
+
+    @override
+    def reports_filtering(self, token: str) -> bool:
+        return False
 
 
 def require_for_large_request(permissions: Authorizer) -> None:

@@ -20,7 +20,7 @@ from proconsul.interfaces.http.api import HttpApi, complete
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.query import LIST_CHARS_MAX, ApiRequest, parse_bool
-from proconsul.interfaces.http.responses import JSON_HEAD, text_response
+from proconsul.interfaces.http.responses import JSON_HEAD, filtered_head, text_response
 from proconsul.net.http import Response
 from proconsul.rpc.filters import load_filter
 from proconsul.runtime.scheduler import run_steps
@@ -67,14 +67,14 @@ async def members(api: HttpApi, req: ApiRequest) -> Response:
         raise bad_request("Cannot provide a segment with wan=true")
     if segment not in {"", ALL_SEGMENTS}:
         raise HttpError(500, "Network segments are not supported in this version of Consul")
-    found = await api.agent.membership.members(wan, api.token(req))
+    found, is_filtered = await api.agent.membership.members(wan, api.token(req))
     if expression := req.first("filter"):
         wanted = await load_filter(expression, _MemberRow)
         rows = (
             _MemberRow(row.name, *row.address[:2], dict(row.tags), int(row.status)) for row in found
         )
         found = await run_steps(wanted.select(list(found), rows))
-    return api.json(req, Rows(found, views.member))
+    return api.json(req, Rows(found, views.member), filtered_head(is_filtered))
 
 
 async def metrics(api: HttpApi, req: ApiRequest) -> Response:

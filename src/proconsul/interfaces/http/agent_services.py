@@ -38,7 +38,7 @@ from proconsul.interfaces.http.catalog import decode_body
 from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.json_body import Rows, lists_as_rows
 from proconsul.interfaces.http.query import ApiRequest
-from proconsul.interfaces.http.responses import JSON_HEAD
+from proconsul.interfaces.http.responses import JSON_HEAD, filtered_head
 from proconsul.net.http import Response
 from proconsul.rpc.filters import load_filter
 from proconsul.runtime.scheduler import run_steps
@@ -52,16 +52,16 @@ HASH_WAIT_S_MAX = 10 * 60.0
 
 async def services(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/services"""
-    found = await api.agent.access.services(api.token(req))
+    found, is_filtered = await api.agent.access.services(api.token(req))
     found = await _filtered(req, dict(found), NodeService)
-    return api.json(req, Rows(found, partial(_service_view, api)))
+    return api.json(req, Rows(found, partial(_service_view, api)), filtered_head(is_filtered))
 
 
 async def checks(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/checks"""
-    found = dict(await api.agent.access.checks(api.token(req)))
+    found, is_filtered = await api.agent.access.checks(api.token(req))
     found = await _filtered(req, found, HealthCheck, lenient=True)
-    return api.json(req, Rows(found, partial(_check_view, api)))
+    return api.json(req, Rows(found, partial(_check_view, api)), filtered_head(is_filtered))
 
 
 def _check_view(api: HttpApi, check: HealthCheck) -> dict[str, object]:

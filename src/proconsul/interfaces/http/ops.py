@@ -27,6 +27,7 @@ from proconsul.interfaces.http.errors import HttpError, bad_request, decode_erro
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import wait_options
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
+from proconsul.interfaces.http.responses import filtered_head
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.runtime.time_limit import wait_for_event
@@ -146,19 +147,16 @@ async def event_list(api: HttpApi, req: ApiRequest) -> Response:
     deadline = asyncio.get_running_loop().time() + wait_s
     while True:
         # The token may have lost its permissions during the wait.
-        may_read = (await api.agent.access.authorizer(api.token(req))).event_read
+        authorizer = await api.agent.access.authorizer(api.token(req))
         changed = events.changed()
-        found = [
-            received
-            for received in events.recent()
-            if (not name or received.event.name == name) and may_read(received.event.name)
-        ]
+        named = [row for row in events.recent() if not name or row.event.name == name]
+        found = [row for row in named if authorizer.event_read(row.event.name)]
         index = (found[-1].event.index or 1) if found else 1
         left_s = deadline - asyncio.get_running_loop().time()
         if not seen or index != seen or not await wait_for_event(changed, left_s):
             break
-    rows = Rows(found, _event)
-    return api.json(req, rows, b"X-Consul-Index: %d\r\n" % index)
+    head = filtered_head(len(found) < len(named) and authorizer.reports_filtering(api.token(req)))
+    return api.json(req, Rows(found, _event), b"X-Consul-Index: %d\r\n" % index + head)
 
 
 def _event(received: ReceivedEvent) -> dict[str, Any]:

@@ -22,7 +22,7 @@ _NOT_IN_KEY = frozenset({"index", "wait", "token", "pretty"})
 _CONTACT = re.compile(rb"X-Consul-Knownleader: \w+\r\nX-Consul-Lastcontact: \d+\r\n")
 _META_HEAD = (
     b"%bX-Consul-Index: %d\r\nX-Consul-Knownleader: %b\r\nX-Consul-Lastcontact: %d\r\n"
-    b"X-Consul-Query-Backend: %b\r\n"
+    b"X-Consul-Query-Backend: %b\r\n%b"
 )
 
 
@@ -41,7 +41,13 @@ def meta_head(meta: QueryMeta, consistency: str = "") -> bytes:
         b"true" if meta.known_leader else b"false",
         last_contact_ms,
         meta.BACKEND,
+        filtered_head(bool(meta.is_filtered)),
     )
+
+
+def filtered_head(is_filtered: bool) -> bytes:
+    """Returns the header which says that ACLs have hidden rows, or nothing."""
+    return b"X-Consul-Results-Filtered-By-Acls: true\r\n" if is_filtered else b""
 
 
 def meta_view(meta: QueryMeta, consistency: str = "") -> dict[str, object]:

@@ -38,7 +38,7 @@ from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.kv import entry_view
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
-from proconsul.interfaces.http.responses import contact_head, meta_view
+from proconsul.interfaces.http.responses import contact_head, filtered_head, meta_view
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.runtime.clients import BusyError
@@ -100,6 +100,7 @@ async def txn(api: HttpApi, req: ApiRequest) -> Response:
     found = await api.agent.rpc(methods.TXN_READ, read)
     view = _view(found) | meta_view(found)
     head = contact_head(found.known_leader, found.last_contact_ns)
+    head += filtered_head(bool(found.is_filtered))
     return api.json(req, view, head, status=409 if found.errors else 200)
 
 

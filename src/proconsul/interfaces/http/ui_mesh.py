@@ -54,4 +54,6 @@ async def service_topology(api: HttpApi, req: ApiRequest) -> Response:
         return summary.view(edge.service) | relation
 
     view = {f"{title}s": Rows(rows, shown) for title, rows in edges.items()}
-    return api.json(req, {"Protocol": protocol, **view}, api.meta(out))
+    return api.json(
+        req, {"Protocol": protocol, **view, "FilteredByACLs": bool(out.is_filtered)}, api.meta(out)
+    )

@@ -94,7 +94,9 @@ class Coordinates:
     async def list_nodes(self, request: o.DCSpecificRequest, call: Call) -> co.IndexedCoordinates:
         authorizer = call.authorizer
         query = select_rows(
-            fetch=lambda: self._context.store.coordinates.all(readable=authorizer.node_read_any()),
+            fetch=lambda acl: self._context.store.coordinates.all(
+                readable=acl.reports or authorizer.node_read_any()
+            ),
             visible=lambda row: authorizer.node_read(row.node),
             build=lambda rows: {"coordinates": rows},
         )

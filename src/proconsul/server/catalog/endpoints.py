@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from proconsul.domain import catalog as c
 from proconsul.domain import options as o
-from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.bounds import excess_in_node
 from proconsul.domain.catalog import service_node
 from proconsul.domain.filters.filter import Filter
@@ -22,11 +21,9 @@ from proconsul.rpc.filters import load_filter
 from proconsul.rpc.methods import Empty
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.filtering import (
-    allowed_instances,
-    readable_services,
+    AclFilter,
     sees_row,
     sees_service,
-    visible_name,
 )
 from proconsul.server.catalog.central_config import (
     merge_rows,
@@ -102,8 +99,8 @@ class Catalog:
         wanted = await load_filter(request.filter, c.Node)
         catalog = self._context.store.catalog
         query = select_rows(
-            fetch=lambda: catalog.nodes(
-                request.node_meta_filters, readable=authorizer.node_read_any()
+            fetch=lambda acl: catalog.nodes(
+                request.node_meta_filters, readable=acl.reports or authorizer.node_read_any()
             ),
             visible=lambda row: authorizer.node_read(row.node),
             wanted=wanted,
@@ -115,39 +112,41 @@ class Catalog:
         authorizer = call.authorizer
         wanted = await load_filter(request.filter, c.ServiceNode)
 
-        def query() -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[ScanResult]:
             if request.filter:
-                return (yield from self._chosen_services(request, wanted, authorizer))
+                return (yield from self._chosen_services(request, wanted, acl))
             index, found, watch = yield from self._context.store.catalog.services(
-                request.node_meta_filters, readable=authorizer.service_read_any()
+                request.node_meta_filters, readable=acl.reports or authorizer.service_read_any()
             )
-            shown = yield from filter_rows(
+            shown = yield from acl.rows(
                 found.items(), lambda item: authorizer.service_read(item[0])
             )
-            return QueryResult(index, {"services": dict(shown)}, watch)
+            return acl.result(index, {"services": dict(shown)}, watch)
 
         return await self._scanner.scan("ListServices", request, call, query, c.IndexedServices)
 
     def _chosen_services(
-        self, request: o.DCSpecificRequest, wanted: Filter, authorizer: Authorizer
+        self, request: o.DCSpecificRequest, wanted: Filter, acl: AclFilter
     ) -> Steps[ScanResult]:
         """Returns the services with an instance that matches the filter and whose node may be read."""
         index, dump, watch = yield from self._context.store.catalog.service_dump(
-            readable=authorizer.service_read_any()
+            readable=acl.reports or acl.authorizer.service_read_any()
         )
-        dump = yield from allowed_instances(dump, authorizer)
+        dump = yield from acl.instances(dump)
         meta = request.node_meta_filters
         dump = yield from filter_rows(dump, lambda row: has_meta(row.node.meta, meta))
         rows = yield from map_rows(dump, lambda row: service_node(row.node, row.service))
         rows = yield from wanted.select(rows)
         found = yield from tags_by_service((row.service_name, row.service_tags) for row in rows)
-        return QueryResult(index, {"services": found}, watch)
+        return acl.result(index, {"services": found}, watch)
 
     async def service_list(self, request: o.DCSpecificRequest, call: Call) -> c.IndexedServiceList:
         authorizer = call.authorizer
         catalog = self._context.store.catalog
         query = select_rows(
-            fetch=lambda: catalog.services(readable=authorizer.service_read_any()),
+            fetch=lambda acl: catalog.services(
+                readable=acl.reports or authorizer.service_read_any()
+            ),
             visible=authorizer.service_read,
             build=lambda names: {"services": [c.ServiceName(name) for name in names]},
         )
@@ -164,14 +163,14 @@ class Catalog:
         wanted = await load_filter(request.filter, c.ServiceNode)
         catalog, name = self._context.store.catalog, request.service_name
 
-        def fetch() -> Steps[QueryResult[list[c.ServiceNode]]]:
+        def fetch(acl: AclFilter) -> Steps[QueryResult[list[c.ServiceNode]]]:
             found = yield from catalog.service_nodes(
-                name and visible_name(name, authorizer, catalog.spellings),
+                name and acl.visible_name(name, catalog.spellings),
                 tags=request.wanted_tags(),
                 address=request.service_address,
                 node_meta=request.node_meta_filters,
                 connect=request.connect,
-                readable=readable_services(authorizer),
+                readable=acl.sees_instances,
             )
             if request.merge_central_config:
                 return (yield from merge_rows(self._context.store, found, merge_service_node))
@@ -179,12 +178,19 @@ class Catalog:
 
         query = select_rows(
             fetch=fetch,
-            visible=None if authorizer.is_unrestricted() else partial(sees_row, authorizer),
+            visible=partial(sees_row, authorizer),
             wanted=wanted,
             build=lambda rows: {"service_nodes": near(self._context, request.source, rows)},
         )
         count_query(self._context, "consul.catalog.service.query", request.service_name)
         return await self._scanner.scan("ServiceNodes", request, call, query, c.IndexedServiceNodes)
+
+    def _visible_node(self, name_or_id: str, acl: AclFilter) -> QueryResult[c.NodeServices | None]:
+        """A hidden node is noted only by its name, since prefixes would reveal its ID digit by digit."""
+        catalog = self._context.store.catalog
+        found = catalog.node_services(name_or_id, acl.authorizer.node_read)
+        acl.note(found.value is not None or catalog.node_row(name_or_id) is None)
+        return found
 
     async def node_services(
         self, request: o.NodeSpecificRequest, call: Call
@@ -194,17 +200,15 @@ class Catalog:
         authorizer = call.authorizer
         wanted = await load_filter(request.filter, c.NodeService)
 
-        def query() -> Steps[ScanResult]:
-            index, found, watch = self._context.store.catalog.node_services(
-                request.node, authorizer.node_read
-            )
+        def query(acl: AclFilter) -> Steps[ScanResult]:
+            index, found, watch = self._visible_node(request.node, acl)
             if found is None:
-                return QueryResult(index, {"node_services": None}, watch)
-            allowed = yield from filter_rows(
+                return acl.result(index, {"node_services": None}, watch)
+            allowed = yield from acl.rows(
                 (found.services or {}).values(), lambda row: sees_service(authorizer, row.service)
             )
             services = yield from wanted.select_values({row.id: row for row in allowed})
-            return QueryResult(index, {"node_services": replace(found, services=services)}, watch)
+            return acl.result(index, {"node_services": replace(found, services=services)}, watch)
 
         return await self._scanner.scan("NodeServices", request, call, query, c.IndexedNodeServices)
 
@@ -216,14 +220,12 @@ class Catalog:
         authorizer = call.authorizer
         wanted = await load_filter(request.filter, c.NodeService)
 
-        def query() -> Steps[ScanResult]:
-            index, found, watch = self._context.store.catalog.node_services(
-                request.node, authorizer.node_read
-            )
+        def query(acl: AclFilter) -> Steps[ScanResult]:
+            index, found, watch = self._visible_node(request.node, acl)
             if found is None:
-                return QueryResult(index, {"node_services": c.NodeServiceList()}, watch)
+                return acl.result(index, {"node_services": c.NodeServiceList()}, watch)
             services = (found.services or {}).values()
-            allowed = yield from filter_rows(
+            allowed = yield from acl.rows(
                 services, lambda row: sees_service(authorizer, row.service)
             )
             if request.merge_central_config:
@@ -234,7 +236,7 @@ class Catalog:
             shown = yield from wanted.select(allowed)
             # null if the node has no services, an empty list if all of them are hidden or filtered out
             some = shown if services or request.filter else None
-            return QueryResult(index, {"node_services": c.NodeServiceList(found.node, some)}, watch)
+            return acl.result(index, {"node_services": c.NodeServiceList(found.node, some)}, watch)
 
         return await self._scanner.scan(
             "NodeServiceList", request, call, query, c.IndexedNodeServiceList

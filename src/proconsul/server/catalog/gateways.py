@@ -17,11 +17,10 @@ from proconsul.domain.gateways import (
 from proconsul.domain.mesh_rules import is_terminating
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.filtering import allowed_instances, readable_services, require
+from proconsul.server.acl.filtering import AclFilter, require
 from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import ScanResult
 from proconsul.server.reads import RequestError, Scanner, read
-from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, filter_rows, map_rows
 
 
@@ -39,12 +38,12 @@ class Gateways:
         authorizer = call.authorizer
         require(authorizer.service_read(request.service_name))
 
-        def query() -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[ScanResult]:
             index, rows, watch = self._context.store.gateways.services_of(request.service_name)
-            shown = yield from filter_rows(rows, lambda row: _sees_names(authorizer, row))
+            shown = yield from acl.rows(rows, lambda row: _sees_names(authorizer, row))
             # Consul answers null only if ACLs are off and there are no services.
             is_null = not rows and authorizer.is_unrestricted()
-            return QueryResult(index, {"services": None if is_null else shown}, watch)
+            return acl.result(index, {"services": None if is_null else shown}, watch)
 
         return await self._scanner.scan(
             "GatewayServices", request, call, query, IndexedGatewayServices
@@ -56,12 +55,12 @@ class Gateways:
             raise RequestError("Must provide gateway name")
         authorizer = call.authorizer
         require(authorizer.service_read(request.service_name))
-        query = partial(self._with_instances, request.service_name, authorizer)
+        query = partial(self._with_instances, request.service_name)
         return await self._scanner.scan(
             "GatewayServiceDump", request, call, query, IndexedServiceDump
         )
 
-    def _with_instances(self, gateway: str, authorizer: Authorizer) -> Steps[ScanResult]:
+    def _with_instances(self, gateway: str, acl: AclFilter) -> Steps[ScanResult]:
         store = self._context.store
         index, services, watch = store.gateways.services_of(gateway)
         watches = []
@@ -74,8 +73,8 @@ class Gateways:
             if not found.value:
                 rows.append(ServiceInfo(gateway_service=service))
             yield
-        rows = yield from filter_rows(rows, lambda row: _sees(authorizer, row))
-        return QueryResult(index, {"dump": rows or None}, store.catalog.merged(watch, watches))
+        rows = yield from acl.rows(rows, partial(_sees, acl.authorizer))
+        return acl.result(index, {"dump": rows or None}, store.catalog.merged(watch, watches))
 
     async def of_service(
         self, request: o.ServiceSpecificRequest, call: Call
@@ -86,14 +85,12 @@ class Gateways:
         authorizer = call.authorizer
         require(authorizer.service_read(request.service_name))
 
-        def query() -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[ScanResult]:
             index, rows, watch = yield from self._context.store.catalog.check_service_nodes(
-                request.service_name, connect=True, readable=readable_services(authorizer)
+                request.service_name, connect=True, readable=acl.sees_instances
             )
             rows = yield from filter_rows(rows, is_terminating)
-            return QueryResult(
-                index, {"nodes": (yield from allowed_instances(rows, authorizer))}, watch
-            )
+            return acl.result(index, {"nodes": (yield from acl.instances(rows))}, watch)
 
         return await self._scanner.scan(
             "ServiceGateways", request, call, query, IndexedCheckServiceNodes

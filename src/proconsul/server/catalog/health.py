@@ -16,10 +16,8 @@ from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.filtering import (
-    allowed_instances,
-    readable_services,
+    AclFilter,
     sees_row,
-    visible_name,
 )
 from proconsul.server.catalog.central_config import (
     merge_instance,
@@ -49,7 +47,7 @@ class HealthEndpoints:
         method: str,
         request: o.QueryOptions,
         call: Call,
-        fetch: Callable[[], QueryResult[list[c.HealthCheck]]],
+        fetch: Callable[[AclFilter], QueryResult[list[c.HealthCheck]]],
         source: QuerySource = _NOWHERE,
     ) -> c.IndexedHealthChecks:
         """Returns the checks from `fetch` that the caller may see and that match the filter."""
@@ -67,9 +65,11 @@ class HealthEndpoints:
     ) -> c.IndexedHealthChecks:
         authorizer = call.authorizer
 
-        def fetch() -> QueryResult[list[c.HealthCheck]]:
+        def fetch(acl: AclFilter) -> QueryResult[list[c.HealthCheck]]:
             return self._context.store.catalog.checks_in_state(
-                request.state, request.node_meta_filters, readable=authorizer.node_read_any()
+                request.state,
+                request.node_meta_filters,
+                readable=acl.reports or authorizer.node_read_any(),
             )
 
         return await self._checks("ChecksInState", request, call, fetch, request.source)
@@ -77,8 +77,8 @@ class HealthEndpoints:
     async def node_checks(
         self, request: o.NodeSpecificRequest, call: Call
     ) -> c.IndexedHealthChecks:
-        def fetch() -> QueryResult[list[c.HealthCheck]]:
-            readable = call.authorizer.node_read_any()
+        def fetch(acl: AclFilter) -> QueryResult[list[c.HealthCheck]]:
+            readable = acl.reports or call.authorizer.node_read_any()
             return self._context.store.catalog.node_checks(request.node, readable=readable)
 
         return await self._checks("NodeChecks", request, call, fetch)
@@ -90,12 +90,13 @@ class HealthEndpoints:
             raise RequestError("Tag filtering is not supported")
         authorizer = call.authorizer
 
-        def fetch() -> QueryResult[list[c.HealthCheck]]:
+        def fetch(acl: AclFilter) -> QueryResult[list[c.HealthCheck]]:
             catalog = self._context.store.catalog
             return catalog.service_checks(
-                visible_name(request.service_name, authorizer, catalog.spellings_in_checks),
+                acl.visible_name(request.service_name, catalog.spellings_in_checks),
                 request.node_meta_filters,
-                readable=authorizer.node_read_any() and authorizer.service_read_any(),
+                readable=acl.reports
+                or (authorizer.node_read_any() and authorizer.service_read_any()),
             )
 
         return await self._checks("ServiceChecks", request, call, fetch, request.source)
@@ -114,20 +115,20 @@ class HealthEndpoints:
         meta = (request.node_meta_filters or {}).items()
         wanted = await load_filter(request.filter, c.CheckServiceNode)
 
-        def query() -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[ScanResult]:
             store = self._context.store
-            name = visible_name(request.service_name, authorizer, store.catalog.spellings)
+            name = acl.visible_name(request.service_name, store.catalog.spellings)
             if request.ingress and not request.connect and not tags:
                 index, rows, watch = yield from store.gateways.gateways_of(name)
             else:
                 index, rows, watch = yield from store.catalog.check_service_nodes(
-                    name, tags=tags, connect=request.connect, readable=readable_services(authorizer)
+                    name, tags=tags, connect=request.connect, readable=acl.sees_instances
                 )
             if meta:
                 rows = yield from filter_rows(
                     rows, lambda row: meta <= (row.node.meta or {}).items()
                 )
-            rows = yield from allowed_instances(rows, authorizer)
+            rows = yield from acl.instances(rows)
             if request.merge_central_config:
                 found = QueryResult(index, rows, watch)
                 index, rows, watch = yield from merge_rows(store, found, merge_instance)
@@ -137,7 +138,7 @@ class HealthEndpoints:
                     rows, partial(_is_healthy, request.health_filter_type)
                 )
             rows = near(self._context, request.source, rows, lambda row: row.node.node)
-            result = QueryResult(index, {"nodes": rows}, watch)
+            result = acl.result(index, {"nodes": rows}, watch)
             is_visible = name == request.service_name
             if request.with_failover and is_visible and not any(row.is_passing for row in rows):
                 return _with_failover(store, name, result)

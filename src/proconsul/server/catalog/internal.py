@@ -12,12 +12,11 @@ from proconsul.rpc.filters import load_filter
 from proconsul.rpc.overviews import count_by_health, intentions_behind, topology
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
-from proconsul.server.acl.filtering import allowed_instances, require, visible_part
+from proconsul.server.acl.filtering import AclFilter, require
 from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import ScanResult
 from proconsul.server.reads import RequestError, Scanner
-from proconsul.state.watch import QueryResult
-from proconsul.util.steps import Steps, filter_rows, map_rows
+from proconsul.util.steps import Steps, map_rows
 
 
 class Internal:
@@ -40,15 +39,15 @@ class Internal:
         # Consul's NodeInfo takes no filter.
         wanted = await load_filter(options.filter if node is None else "", c.NodeInfo)
 
-        def query() -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[ScanResult]:
             index, rows, watch = yield from self._context.store.catalog.node_dump(
-                node, readable=authorizer.node_read_any()
+                node, readable=acl.reports or authorizer.node_read_any()
             )
             if not authorizer.is_unrestricted():
-                rows = yield from filter_rows(rows, lambda row: authorizer.node_read(row.node))
-                rows = yield from map_rows(rows, lambda row: visible_part(row, authorizer))
+                rows = yield from acl.rows(rows, lambda row: authorizer.node_read(row.node))
+                rows = yield from map_rows(rows, acl.visible_part)
             rows = yield from wanted.select(rows)
-            return QueryResult(index, {"dump": rows}, watch)
+            return acl.result(index, {"dump": rows}, watch)
 
         method = "NodeDump" if node is None else "NodeInfo"
         return await self._scanner.scan(method, options, call, query, c.IndexedNodeDump)
@@ -58,14 +57,14 @@ class Internal:
         authorizer = call.authorizer
         wanted = await load_filter(request.filter, c.CheckServiceNode)
 
-        def query() -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[ScanResult]:
             catalog, since = self._context.store.catalog, request.mesh_since
-            readable = authorizer.node_read_any() and authorizer.service_read_any()
+            readable = acl.reports or (authorizer.node_read_any() and authorizer.service_read_any())
             if since is None:
                 index, rows, watch = yield from catalog.service_dump(kind, readable=readable)
             else:
                 index, rows, watch = yield from catalog.mesh_dump(readable=readable)
-            rows = yield from allowed_instances(rows, authorizer)
+            rows = yield from acl.instances(rows)
             rows = yield from wanted.select(rows)
             fields: dict[str, Any] = (
                 {"nodes": rows} if since is None else self._changes(rows, since)
@@ -75,10 +74,10 @@ class Internal:
                 for name in sorted({row.service.service for row in rows if row.service.is_gateway}):
                     links = self._context.store.gateways.services_of(name).value
                     fields["gateways"] += (
-                        row for row in links if authorizer.service_read(row.service.name)
+                        row for row in links if acl.note(authorizer.service_read(row.service.name))
                     )
                     yield
-            return QueryResult(index, fields, watch)
+            return acl.result(index, fields, watch)
 
         return await self._scanner.scan("ServiceDump", request, call, query, c.ServiceDump)
 
@@ -105,7 +104,7 @@ class Internal:
         if len(entries) != 1:
             raise RequestError(f"Expected 1 gateway name, got {len(entries)}")
         out = await intentions_behind(self._context.call, entries[0].name, request.options())
-        return {"Intentions": out.intentions, "Index": out.index, "KnownLeader": out.known_leader}
+        return {"Intentions": out.intentions, **_meta_fields(out)}
 
     async def service_topology(
         self, request: o.ServiceSpecificRequest, call: Call
@@ -122,7 +121,11 @@ class Internal:
             found[f"{title}s"] = [instance for row in rows for instance in row.instances]
             found[f"{title}Decisions"] = {row.service: row.decision for row in rows}
             found[f"{title}Sources"] = {row.service: row.source for row in rows}
-        return {"ServiceTopology": found, "Index": out.index, "KnownLeader": out.known_leader}
+        return {
+            "ServiceTopology": found,
+            "FilteredByACLs": bool(out.is_filtered),
+            **_meta_fields(out),
+        }
 
     def endpoints(self) -> list[Endpoint]:
         """The part of `Internal` that is about the catalog."""
@@ -134,3 +137,11 @@ class Internal:
             Endpoint(methods.INTERNAL_GATEWAY_INTENTIONS, Cost.ROWS, self.gateway_intentions),
             Endpoint(methods.INTERNAL_SERVICE_TOPOLOGY, Cost.ROWS, self.service_topology),
         ]
+
+
+def _meta_fields(meta: o.QueryMeta) -> dict[str, Any]:
+    return {
+        "Index": meta.index,
+        "KnownLeader": meta.known_leader,
+        "ResultsFilteredByACLs": bool(meta.is_filtered),
+    }

@@ -24,7 +24,7 @@ from proconsul.envoy.names import is_valid_sni
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
-from proconsul.server.acl.filtering import require
+from proconsul.server.acl.filtering import AclFilter, require
 from proconsul.server.catalog import allocation
 from proconsul.server.config_entries.admission import require_for_entries
 from proconsul.server.context import ServerContext
@@ -72,7 +72,7 @@ class VirtualIPs:
         refuse(long_name(ServiceName=source, GatewayMode=request.gateway_mode))
         require(authorizer.intention_read(source))
 
-        def query() -> Steps[ScanResult]:
+        def query(_acl: AclFilter) -> Steps[ScanResult]:
             index, intentions, watch = yield from store.intentions.all()
             require_for_entries(store, source, authorizer.service_read)
             entries, records = self._mesh(), store.virtual_ips_version()

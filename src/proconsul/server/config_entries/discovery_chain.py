@@ -19,7 +19,7 @@ from proconsul.domain.errors import CONNECT_DISABLED
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
 from proconsul.domain.nearest import RANKING
 from proconsul.rpc.table import Call
-from proconsul.server.acl.filtering import require
+from proconsul.server.acl.filtering import AclFilter, require
 from proconsul.server.config_entries.admission import require_for_entries
 from proconsul.server.context import ServerContext, has_mesh
 from proconsul.server.query_cache import ScanResult
@@ -49,7 +49,7 @@ class DiscoveryChain:
         )
         store = self._context.store
 
-        def query() -> ScanResult:
+        def query(_acl: AclFilter) -> ScanResult:
             require_for_entries(store, request.name, call.authorizer.service_read)
             found = store.config_entries.get(c.PROXY_DEFAULTS, c.PROXY_CONFIG_GLOBAL)
             ranking = store.metadata.get(RANKING)

@@ -31,7 +31,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore, run_steps
-from proconsul.server.acl.filtering import require
+from proconsul.server.acl.filtering import AclFilter, require
 from proconsul.server.config_entries.admission import (
     OF_CHAINS,
     OF_SERVICES,
@@ -51,10 +51,9 @@ from proconsul.server.config_entries.intentions import (
 from proconsul.server.config_entries.replication import replicator
 from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import ScanResult
-from proconsul.server.reads import RequestError, Scanner, meta, read, refuse, select_rows
+from proconsul.server.reads import RequestError, Scanner, meta, read, refuse
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.intention_migration import migrated_entries
-from proconsul.state.watch import QueryResult
 from proconsul.util import unsupported
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, filter_rows
@@ -198,11 +197,17 @@ class ConfigEntries:
 
         # A caller may be Consul 1.8, so it gets a later kind only if it names it.
         hidden = c.LATER_KINDS - {kind}
-        query = select_rows(
-            fetch=lambda: self._context.store.config_entries.all(kind),
-            visible=lambda entry: entry.KIND not in hidden and entry.can_read(call.authorizer),
-            build=lambda entries: {"kind": kind, "entries": tuple(entries)},
-        )
+
+        def query(acl: AclFilter) -> Steps[ScanResult]:
+            index, entries, watch = self._context.store.config_entries.all(kind)
+            shown = yield from filter_rows(
+                entries,
+                lambda entry: (
+                    entry.KIND not in hidden and acl.note(entry.can_read(call.authorizer))
+                ),
+            )
+            return acl.result(index, {"kind": kind, "entries": tuple(shown)}, watch)
+
         return await self._scanner.scan(
             f"List {kind}", request, call, query, ce.IndexedConfigEntries
         )
@@ -214,10 +219,10 @@ class ConfigEntries:
         store = self._context.store
         kinds = set(request.kinds or c.ENTRY_TYPES.keys() - c.LATER_KINDS)
 
-        def is_visible(entry: c.ConfigEntry) -> bool:
-            return entry.KIND in kinds and entry.can_read(call.authorizer)
+        def query(acl: AclFilter) -> Steps[ScanResult]:
+            def is_visible(entry: c.ConfigEntry) -> bool:
+                return entry.KIND in kinds and acl.note(entry.can_read(call.authorizer))
 
-        def query() -> Steps[ScanResult]:
             index, _, watch = store.config_entries.get(c.PROXY_DEFAULTS, "")
             stored = store.config_entries.replicated()
             entries = [*stored.entries]
@@ -234,7 +239,7 @@ class ConfigEntries:
                     yield
             shown = yield from filter_rows(entries, is_visible)
             fields = {"entries": tuple(shown), "opaque": tuple(filter(is_visible, stored.opaque))}
-            return QueryResult(index, fields, watch)
+            return acl.result(index, fields, watch)
 
         return await self._scanner.scan(
             "ListAll", request, call, query, ce.IndexedGenericConfigEntries

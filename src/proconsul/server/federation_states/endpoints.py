@@ -13,13 +13,12 @@ from proconsul.domain.messages import MessageType
 from proconsul.federation.anti_entropy import FederationStateAntiEntropy, prune_forever
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.filtering import allowed_instances, require
+from proconsul.server.acl.filtering import AclFilter, require
 from proconsul.server.context import ServerContext
 from proconsul.server.federation_states.port import FederationPort
 from proconsul.server.query_cache import ScanResult
 from proconsul.server.reads import RequestError, Scanner, read, refuse
 from proconsul.server.subsystem import Subsystem, Work
-from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps
 
 
@@ -71,16 +70,14 @@ class FederationStateEndpoints:
     async def list_mesh_gateways(
         self, request: o.DCSpecificRequest, call: Call
     ) -> c.DatacenterIndexedCheckServiceNodes:
-        authorizer = call.authorizer
-
-        def query() -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[ScanResult]:
             index, states, watch = self._context.store.federation.all()
             found = {}
             for state in states:
-                rows = yield from allowed_instances(state.mesh_gateways or [], authorizer)
+                rows = yield from acl.instances(state.mesh_gateways or [])
                 if rows:
                     found[state.datacenter] = rows
-            return QueryResult(index, {"datacenter_nodes": found}, watch)
+            return acl.result(index, {"datacenter_nodes": found}, watch)
 
         return await self._scanner.scan(
             "ListMeshGateways", request, call, query, c.DatacenterIndexedCheckServiceNodes

@@ -24,7 +24,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore, run_steps
-from proconsul.server.acl.filtering import require
+from proconsul.server.acl.filtering import AclFilter, require
 from proconsul.server.config_entries.intentions import change_source
 from proconsul.server.config_entries.jwt_providers import providers_for
 from proconsul.server.context import ServerContext, has_mesh
@@ -32,9 +32,8 @@ from proconsul.server.intentions.replication import replicator, write_datacenter
 from proconsul.server.query_cache import ScanResult
 from proconsul.server.reads import RequestError, Scanner, refuse
 from proconsul.server.subsystem import Subsystem
-from proconsul.state.watch import QueryResult
 from proconsul.util.goquote import go_quote
-from proconsul.util.steps import Steps, filter_rows
+from proconsul.util.steps import Steps
 
 NOT_FOUND = "Intention not found"
 MATCHES_MAX = 200_000
@@ -206,14 +205,14 @@ class Intentions:
             raise RequestError(problem)
         intentions = self._context.store.intentions
 
-        def query() -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[ScanResult]:
             index, intention, watch = yield from (
                 intentions.find_exact(exact) if exact else intentions.find(request.intention_id)
             )
             if intention is None:
                 raise RequestError(NOT_FOUND)
             require(ixn.can_read(intention, call.authorizer))
-            return QueryResult(index, {"intentions": [intention]}, watch)
+            return acl.result(index, {"intentions": [intention]}, watch)
 
         return await self._scanner.scan("Get", request, call, query, ixn.IndexedIntentions)
 
@@ -221,9 +220,9 @@ class Intentions:
         authorizer = call.authorizer
         wanted = await load_filter(request.filter, ixn.Intention)
 
-        def query() -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[ScanResult]:
             index, found, watch = yield from self._context.store.intentions.all()
-            shown = yield from filter_rows(
+            shown = yield from acl.rows(
                 found.all, lambda intention: ixn.can_read(intention, authorizer)
             )
             fields: dict[str, object] = {"intentions": (yield from wanted.select(shown))}
@@ -231,18 +230,16 @@ class Intentions:
             # `legacy`. Consul's own replication of rows sends neither, and would stop at this origin.
             if request.legacy is not UNSET and self._context.store.intentions.is_migrated:
                 fields["data_origin"] = ixn.ORIGIN_ENTRIES
-            return QueryResult(index, fields, watch)
+            return acl.result(index, fields, watch)
 
-        def stored() -> Steps[ScanResult]:
+        def stored(acl: AclFilter) -> Steps[ScanResult]:
             index, found, watch = self._context.store.intentions.stored()
             origin = ixn.ORIGIN_ENTRIES if self._context.store.intentions.is_migrated else UNSET
-            rows = yield from filter_rows(found.rows, lambda row: ixn.can_read(row, authorizer))
+            rows = yield from acl.rows(found.rows, lambda row: ixn.can_read(row, authorizer))
             if request.legacy:
-                return QueryResult(index, {"intentions": (yield from wanted.select(rows))}, watch)
-            entries = yield from filter_rows(
-                found.entries, lambda entry: entry.can_read(authorizer)
-            )
-            return QueryResult(
+                return acl.result(index, {"intentions": (yield from wanted.select(rows))}, watch)
+            entries = yield from acl.rows(found.entries, lambda entry: entry.can_read(authorizer))
+            return acl.result(
                 index, {"intentions": rows, "entries": entries, "data_origin": origin}, watch
             )
 
@@ -261,7 +258,7 @@ class Intentions:
         ]
         require(all(call.authorizer.intention_read(entry.name) for entry in entries))
 
-        def query() -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[ScanResult]:
             index, found, watch = yield from self._context.store.intentions.all()
             matches, count = list[list[ixn.Intention] | None](), 0
             for entry in entries:
@@ -289,7 +286,7 @@ class Intentions:
                 fields["removed_datacenters"] = tuple(
                     sorted(roles.removed - {self._context.datacenter})
                 )
-            return QueryResult(index, fields, watch.merged(stored.watch))
+            return acl.result(index, fields, watch.merged(stored.watch))
 
         return await self._scanner.scan("Match", request, call, query, ixn.IndexedIntentionMatches)
 

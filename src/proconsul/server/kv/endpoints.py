@@ -13,15 +13,15 @@ from proconsul.domain.messages import MessageType
 from proconsul.domain.session import id_problem
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.filtering import require
+from proconsul.server.acl.filtering import AclFilter, require
 from proconsul.server.context import ServerContext
+from proconsul.server.kv.hidden_keys import HiddenKeys
 from proconsul.server.kv.leader import LockDelays, reap_forever
 from proconsul.server.kv.txn import Txn
 from proconsul.server.query_cache import ScanResult
-from proconsul.server.reads import RequestError, Scanner, read, select_rows
+from proconsul.server.reads import RequestError, Scanner, read
 from proconsul.server.subsystem import Subsystem
-from proconsul.state.watch import QueryResult
-from proconsul.util.steps import Steps
+from proconsul.util.steps import Steps, filter_rows
 
 log = logging.getLogger("proconsul.server.kvs")
 
@@ -68,28 +68,30 @@ class Kvs:
     async def list(self, request: kv.KeyRequest, call: Call) -> kv.IndexedDirEntries:
         authorizer = call.authorizer
         self._require_list(authorizer, request.key)
-        state = self._context.store.kv
-        query = select_rows(
-            fetch=lambda: state.entries(request.key, authorizer.key_scopes(request.key)),
-            visible=None
-            if authorizer.is_unrestricted()
-            else lambda row: authorizer.key_read(row.key),
-            build=lambda rows: {"entries": rows or None},
-        )
+        store, prefix = self._context.store, request.key
+
+        def query(acl: AclFilter) -> Steps[ScanResult]:
+            hidden = HiddenKeys(store, prefix, acl)
+            index, rows, watch = yield from store.kv.entries(prefix, authorizer.key_scopes(prefix))
+            if not authorizer.is_unrestricted():
+                rows = yield from filter_rows(rows, lambda row: hidden.shows(row.key))
+            return acl.result(index, {"entries": rows or None}, hidden.watched(watch))
+
         return await self._scanner.scan("List", request, call, query, kv.IndexedDirEntries)
 
     async def list_keys(self, request: kv.KeyListRequest, call: Call) -> kv.IndexedKeyList:
         authorizer = call.authorizer
         self._require_list(authorizer, request.prefix)
 
-        def query() -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[ScanResult]:
+            hidden = HiddenKeys(self._context.store, request.prefix, acl)
             index, keys, watch = yield from self._context.store.kv.keys(
                 request.prefix,
                 request.separator,
-                None if authorizer.is_unrestricted() else authorizer.key_read,
+                None if authorizer.is_unrestricted() else hidden.shows,
                 authorizer.key_scopes(request.prefix),
             )
-            return QueryResult(index, {"keys": keys or None}, watch)
+            return acl.result(index, {"keys": keys or None}, hidden.watched(watch))
 
         return await self._scanner.scan("ListKeys", request, call, query, kv.IndexedKeyList)
 

@@ -34,9 +34,11 @@ from proconsul.domain.txn import (
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
+from proconsul.server.acl.filtering import AclFilter
 from proconsul.server.catalog.endpoints import check_node, refuse_surplus_gateway
 from proconsul.server.catalog.registration import prepared_service, refuse_repeated_tags
 from proconsul.server.context import ServerContext
+from proconsul.server.kv.hidden_keys import HiddenKeys
 from proconsul.server.kv.leader import LockDelays
 from proconsul.server.kv.txn_permissions import GET, TxnPermissions
 from proconsul.server.reads import RequestError, meta, refuse
@@ -164,7 +166,26 @@ class Txn:
         if errors:
             return TxnReadResponse(errors=_numbered(errors, prepared), **head)
         allowed = _allowed(_for_caller(results, prepared.values()), call.authorizer)
-        return TxnReadResponse(results=await run_steps(allowed), **head)
+        acl = AclFilter(call.authorizer, request.token)
+        if acl.reports:
+            await run_steps(self._note_hidden(ops, prepared, acl))
+        return TxnReadResponse(
+            results=await run_steps(allowed), is_filtered=acl.is_filtered, **head
+        )
+
+    def _note_hidden(
+        self, ops: list[TxnOp], prepared: dict[int, TxnOp], acl: AclFilter
+    ) -> Steps[None]:
+        """Notes whether the read of a row was left out, or a tree has hidden keys."""
+        store = self._context.store
+        for at, op in enumerate(ops):
+            if op.kv is None or op.kv.verb != kv.KV_GET_TREE:
+                acl.note(at in prepared)
+                continue
+            hidden = HiddenKeys(store, op.kv.dir_ent.key, acl)
+            if at in prepared:
+                yield from filter_rows(store.tables.kvs.part(op.kv.dir_ent.key), hidden.shows)
+            hidden.note()
 
     def endpoints(self) -> list[Endpoint]:
         """All of `Txn`."""

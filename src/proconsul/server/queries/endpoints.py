@@ -21,6 +21,7 @@ from proconsul.domain.query_template import compile_template
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore
+from proconsul.server.acl.filtering import AclFilter
 from proconsul.server.context import ServerContext
 from proconsul.server.queries.execution import Execution, QueryNotFoundError
 from proconsul.server.query_cache import ScanResult
@@ -144,10 +145,14 @@ class PreparedQueryEndpoints:
         return await read(self._context, request, query, build, q.IndexedPreparedQueries)
 
     async def every(self, request: DCSpecificRequest, call: Call) -> q.IndexedPreparedQueries:
-        def query() -> Steps[ScanResult]:
+        def query(acl: AclFilter) -> Steps[ScanResult]:
             index, found, watch = self._context.store.queries.all()
             shown = yield from map_rows(found, lambda row: _visible(call.authorizer, row))
-            return QueryResult(index, {"queries": list(filter(None, shown)) or None}, watch)
+            # As in Consul, queries without a name do not count: they are never meant to be listed.
+            acl.note(
+                all(kept or row.acl_prefix is None for row, kept in zip(found, shown, strict=True))
+            )
+            return acl.result(index, {"queries": list(filter(None, shown)) or None}, watch)
 
         return await self._scanner.scan("List", request, call, query, q.IndexedPreparedQueries)
 

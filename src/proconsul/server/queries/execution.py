@@ -20,7 +20,7 @@ from proconsul.domain.options import QueryOptions, QuerySource
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call
 from proconsul.runtime.scheduler import run_steps
-from proconsul.server.acl.filtering import allowed_instances, readable_services
+from proconsul.server.acl.filtering import AclFilter
 from proconsul.server.catalog.near import nearest_first
 from proconsul.server.context import ServerContext
 from proconsul.server.queries.selection import node_first, selected
@@ -89,19 +89,21 @@ class Execution:
 
         If the query has a token of its own, its permissions apply, and the caller's `token` need not exist.
         """
-        context, token = self._context, query.token or token
-        authorizer = self._tokens.known(token)
+        context, secret = self._context, query.token or token
+        authorizer = self._tokens.known(secret)
         if authorizer is None:
             await _in_a_task()
-            authorizer = await self._tokens.resolve(token)
-        readable = readable_services(authorizer)
-        rows = await run_steps(selected(context.store, query, readable, connect=connect))
-        rows = await run_steps(allowed_instances(rows, authorizer))
+            authorizer = await self._tokens.resolve(secret)
+        is_verified = secret == token or self._tokens.peek(token)[1] is not None
+        acl = AclFilter(authorizer, token if is_verified else "")
+        rows = await run_steps(selected(context.store, query, acl.sees_instances, connect=connect))
+        rows = await run_steps(acl.instances(rows))
         context.rng.shuffle(rows)
         return q.PreparedQueryExecuteResponse(
             service=query.service.service,
             nodes=q.InAnyOrder(rows),
             dns=query.dns,
+            is_filtered=acl.is_filtered,
             datacenter=context.datacenter,
             **meta(context, 0),
         )

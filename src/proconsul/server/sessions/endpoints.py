@@ -10,11 +10,10 @@ from msgspec.structs import replace
 
 from proconsul.domain import options as o
 from proconsul.domain import session as s
-from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.filtering import require
+from proconsul.server.acl.filtering import AclFilter, require
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Scanner, meta, read, select_rows
 from proconsul.server.sessions.timers import SessionTimers
@@ -86,21 +85,23 @@ class Sessions:
             self._context,
             request,
             lambda: self._context.store.sessions.get(session_id),
-            lambda row: _allowed([] if row is None else [row], call.authorizer),
+            lambda row: _allowed(row, AclFilter(call.authorizer, request.token)),
             s.IndexedSessions,
         )
 
     async def every(self, request: s.SessionSpecificRequest, call: Call) -> s.IndexedSessions:
-        sessions, readable = self._context.store.sessions, call.authorizer.session_read_any()
-        return await self._scan("List", request, call, lambda: sessions.all(readable=readable))
+        sessions = self._context.store.sessions
+        return await self._scan(
+            "List", request, call, lambda readable: sessions.all(readable=readable)
+        )
 
     async def node_sessions(self, request: o.NodeSpecificRequest, call: Call) -> s.IndexedSessions:
-        sessions, readable = self._context.store.sessions, call.authorizer.session_read_any()
+        sessions = self._context.store.sessions
         return await self._scan(
             "NodeSessions",
             request,
             call,
-            lambda: sessions.of_node(request.node, readable=readable),
+            lambda readable: sessions.of_node(request.node, readable=readable),
         )
 
     async def _scan(
@@ -108,11 +109,11 @@ class Sessions:
         method: str,
         request: o.QueryOptions,
         call: Call,
-        rows: Callable[[], QueryResult[list[s.Session]]],
+        rows: Callable[[bool], QueryResult[list[s.Session]]],
     ) -> s.IndexedSessions:
         authorizer = call.authorizer
         query = select_rows(
-            fetch=rows,
+            fetch=lambda acl: rows(acl.reports or authorizer.session_read_any()),
             visible=lambda row: authorizer.session_read(row.node),
             build=lambda shown: {"sessions": shown or None},
         )
@@ -144,8 +145,9 @@ def _check_id(session_id: str) -> str:
     return session_id
 
 
-def _allowed(rows: list[s.Session], authorizer: Authorizer) -> dict[str, Any]:
-    return {"sessions": [row for row in rows if authorizer.session_read(row.node)] or None}
+def _allowed(row: s.Session | None, acl: AclFilter) -> dict[str, Any]:
+    is_shown = row is not None and acl.note(acl.authorizer.session_read(row.node))
+    return {"sessions": [row] if is_shown else None, "is_filtered": acl.is_filtered}
 
 
 def sessions(context: ServerContext) -> Subsystem:

@@ -163,7 +163,9 @@ class _Channel:
         assert event is not None  # the first one is a snapshot
         if digest:
             if digest == s.digest_of(event.upserts or ()):
-                return s.ViewEvent(view.id, s.ViewOp.DELTA, event.index)
+                return s.ViewEvent(
+                    view.id, s.ViewOp.DELTA, event.index, is_filtered=event.is_filtered
+                )
             self._admit()
         return event
 
@@ -177,7 +179,7 @@ class _Channel:
                 self._loop.call_later(ENCODING_S, event.encodings.pop, "rpc", None)
         deletes = [[row.node.node, row.service.id] for row in event.deletes]
         op = s.ViewOp.SNAPSHOT if event.is_snapshot else s.ViewOp.DELTA
-        return s.ViewEvent(view_id, op, event.index, upserts, deletes)
+        return s.ViewEvent(view_id, op, event.index, upserts, deletes, subscription.is_filtered)
 
 
 def _encode_rows(event: Event) -> Steps[list[Raw]]:

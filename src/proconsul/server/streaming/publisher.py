@@ -129,6 +129,7 @@ class Subscription:
     """One subscriber's position in a subject. Only one task may read it. Call `close` at the end."""
 
     __slots__ = (
+        "_hidden_count",
         "_publisher",
         "_seen",
         "authorizer",
@@ -151,10 +152,17 @@ class Subscription:
         self.subject = subject
         """As the subscriber spells it, which ACLs depend on. The feed has it in lower case."""
         self._seen: _Version | None = None
+        self._hidden_count = 0
+        """The number of rows in `_seen` that ACLs hide. It is wrong if the subscription `is_resumed`."""
         self.is_resumed = False
         """True if the subscriber's index was current. Otherwise, the first event is a snapshot."""
         self.wake: Callable[[], None] = lambda: None
         """Is called when `poll` may have something new. Set it to serve many subscriptions in one task."""
+
+    @property
+    def is_filtered(self) -> bool:
+        """True if ACLs hide rows as of the last event, and the subscriber may learn that."""
+        return self._hidden_count > 0 and self.authorizer.reports_filtering(self.token)
 
     async def resume(self, index: int) -> None:
         """Skips the snapshot if the result still has this index."""
@@ -200,6 +208,9 @@ class Subscription:
         is_visible = self.subject.visibility(self.authorizer)
         upserts = yield from filter_rows(event.upserts, is_visible)
         deletes = yield from filter_rows(event.deletes, is_visible)
+        was_hidden = yield from filter_rows(replaced, lambda pair: not is_visible(pair[0]))
+        remaining = self._hidden_count - len(was_hidden) - (len(event.deletes) - len(deletes))
+        self._hidden_count = (remaining if old else 0) + len(event.upserts) - len(upserts)
         if len(upserts) == len(event.upserts) and len(deletes) == len(event.deletes):
             return event
         hidden = yield from filter_rows(

@@ -50,6 +50,9 @@ class QueryServerInMemory(ServerInMemory):
     def known(self, token: str) -> Authorizer | None:
         return {"ok": only_ok(), "all": AllowAll()}.get(token)
 
+    def peek(self, _token: str) -> tuple[bool, None]:
+        return True, None
+
     async def resolve(self, _token: str) -> Authorizer:
         return only_ok()
 
