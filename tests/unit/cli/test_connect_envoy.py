@@ -32,6 +32,7 @@ def run(argv: list[str]) -> int:
 class Agent:
     address: str
     grpc_port: int = 9502
+    has_acls: bool = False
     services: dict[str, Any] = field(default_factory=dict)
     registered: list[dict[str, Any]] = field(default_factory=list)
     tokens: list[str | None] = field(default_factory=list)
@@ -66,7 +67,9 @@ def agent(monkeypatch: pytest.MonkeyPatch) -> Iterator[Agent]:
 
         def do_GET(self) -> None:
             if self.path == "/v1/agent/self":
-                self.answer({"DebugConfig": {"GRPCPort": state.grpc_port}})
+                self.answer(
+                    {"DebugConfig": {"GRPCPort": state.grpc_port, "ACLsEnabled": state.has_acls}}
+                )
             elif self.path == "/v1/agent/services":
                 self.answer(state.services)
             else:
@@ -294,9 +297,9 @@ def test_help(capsys: pytest.CaptureFixture[str]) -> None:
     ("text", "expected"),
     [
         ("10.0.0.1:8443", AddressFlag("10.0.0.1", 8443)),
-        ("10.0.0.1", AddressFlag("10.0.0.1", 443)),
+        ("10.0.0.1", AddressFlag("10.0.0.1", 8443)),
         ("[2001:db8::1]:1", AddressFlag("2001:db8::1", 1)),
-        ("2001:db8::1", AddressFlag("2001:db8::1", 443)),
+        ("2001:db8::1", AddressFlag("2001:db8::1", 8443)),
         (":99", AddressFlag("", 99)),
         ("gw.example.com:8443", AddressFlag("gw.example.com", 8443)),
         ('{{ GetInterfaceIP "^lo$" }}:8443', AddressFlag("127.0.0.1", 8443)),
@@ -375,3 +378,48 @@ def test_proxies_that_enforce_intentions_drain_quickly(
     )
     assert given == options.split()
     assert "--disable-hot-restart" in envoy_argv("/e", "/c", given)
+
+
+def test_a_gateway_has_an_unprivileged_port_by_default(
+    agent: Agent, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Consul #9113."""
+    bootstrap_of(capsys, "-http-addr", agent.address, "-gateway=mesh", "-register")
+    assert agent.registered[0]["Port"] == 8443
+
+
+def test_envoy_is_not_ready_before_its_first_configuration(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    """Consul #18024."""
+    bootstrap = bootstrap_of(capsys, "-proxy-id=p", "-no-central-config", "-grpc-addr=:1")
+    for source in ("lds_config", "cds_config"):
+        assert bootstrap["dynamic_resources"][source]["initial_fetch_timeout"] == "0s"
+
+
+@pytest.mark.parametrize(
+    ("has_acls", "token", "warns"), [(True, "", True), (True, "secret", False), (False, "", False)]
+)
+def test_a_missing_token_causes_a_warning(
+    has_acls: bool, token: str, warns: bool, agent: Agent, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Consul #15967."""
+    agent.has_acls = has_acls
+    assert run(["-http-addr", agent.address, "-proxy-id=p", f"-token={token}", "-bootstrap"]) == 0
+    assert ("No ACL token" in capsys.readouterr().err) == warns
+
+
+@pytest.mark.parametrize(
+    ("version", "is_ignored", "status"),
+    [("1.9.1", False, 1), ("1.31.9", False, 1), ("1.31.9", True, 0), ("1.99.0-dev", False, 0)],
+)
+def test_only_an_old_envoy_is_refused(
+    version: str, is_ignored: bool, status: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Consul #15818."""
+    monkeypatch.setattr(connect_envoy, "exec_envoy", lambda *_: None)
+    binary = tmp_path / "envoy"
+    binary.write_text(f"#!/bin/sh\necho envoy version: 0a1b/{version}/Clean/RELEASE/BoringSSL")
+    binary.chmod(0o700)
+    flags = ["-proxy-id=p", "-no-central-config", "-grpc-addr=:1", f"-envoy-binary={binary}"]
+    assert run([*flags, f"-ignore-envoy-compatibility={is_ignored}"]) == status

@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import socket
+import subprocess
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -27,6 +29,8 @@ CONNECTIONS_MAX = 50_000
 _HTTP_OPTIONS = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
 REGEX_PROGRAM_SIZE_MAX = 1 << 20
 """Envoy's own limit of 100 is too low for the expressions in routes and intentions."""
+ENVOY_VERSION_MIN = (1, 32)
+"""The oldest Envoy that Consul 1.22 supports. Envoy silently ignores settings that it is too old for."""
 _HOT_RESTART = ("--restart-epoch", "--hot-restart-version", "--parent-shutdown-time-s",
                 "--base-id", "--use-dynamic-base-id", "--disable-hot-restart")  # fmt: skip
 _QUICK_DRAIN = (("--drain-time-s", "1"), ("--drain-strategy", "immediate"))
@@ -67,7 +71,8 @@ class Bootstrap:
 
     def render(self) -> Mapping[str, Any]:
         """Returns the bootstrap in Envoy's JSON form."""
-        ads = {"ads": {}, "resource_api_version": "V3"}
+        # By default, Envoy would report itself ready after 15 s without any configuration.
+        ads = {"ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": "0s"}
         return {
             "admin": self._admin(),
             "node": {
@@ -240,6 +245,22 @@ def _wheel_binary() -> str | None:
         if os.access(binary, os.X_OK):
             return str(binary)
     return None
+
+
+def check_version(binary: str) -> None:
+    """Raises `ProconsulError` if the binary reports a version below `ENVOY_VERSION_MIN`."""
+    try:
+        report = subprocess.run(
+            [binary, "--version"], input=b"", capture_output=True, timeout=10, check=False
+        )
+    except (OSError, subprocess.TimeoutExpired):
+        return  # the real start reports its own errors
+    found = re.search(rb"version: \w*/(\d+)\.(\d+)\.\d", report.stdout)
+    if found and (version := (int(found[1]), int(found[2]))) < ENVOY_VERSION_MIN:
+        raise ProconsulError(
+            "Envoy version {}.{} is not supported: install {}.{} or later, or add"
+            " -ignore-envoy-compatibility".format(*version, *ENVOY_VERSION_MIN)
+        )
 
 
 def with_quick_drain(extra: Sequence[str]) -> list[str]:

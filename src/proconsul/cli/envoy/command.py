@@ -20,6 +20,7 @@ from proconsul.cli.envoy.agent_address import (
 from proconsul.cli.envoy.bootstrap import (
     ADMIN_ACCESS_LOG,
     Bootstrap,
+    check_version,
     exec_envoy,
     find_envoy,
     resolved,
@@ -126,9 +127,7 @@ def command() -> Command:
         ),
         WAIT_FLAG,
         string_flag("envoy-version", "Accepted for compatibility; every version gets xDS v3."),
-        bool_flag(
-            "ignore-envoy-compatibility", "Accepted for compatibility; no version is refused."
-        ),
+        bool_flag("ignore-envoy-compatibility", "Run Envoy even if its version is too old."),
         bool_flag("enable-config-gen-logging", "Report each step on standard error."),
         bool_flag(
             "omit-deprecated-tags",
@@ -148,6 +147,13 @@ def _run(parsed: Parsed) -> int:
         return _Envoy(parsed, connect(parsed)).run()
     except (CommandError, ProconsulError) as error:
         raise CommandError(f"==> {error}") from None
+
+
+def _has_acls(agent: Client) -> bool:
+    try:
+        return bool(agent.get("/v1/agent/self").get("DebugConfig", {}).get("ACLsEnabled"))
+    except ApiError as error:
+        return error.status == 403
 
 
 def _admin_logger(logs: Mapping[str, Any]) -> Mapping[str, Any] | None:
@@ -181,11 +187,19 @@ class _Envoy:
         if not self._flags["no-central-config"]:
             self._log(f"Reading the registration of {self._proxy_id}")
             service = registration(self._agent, self._retry, self._proxy_id)
+            if not self._agent.settings.token and _has_acls(self._agent):
+                sys.stderr.write(
+                    "==> No ACL token was provided to Envoy, so it acts with the agent's default token:"
+                    " give the service's token by -token-file or CONSUL_HTTP_TOKEN\n"
+                )
         text = json.dumps(self._document(service), indent=2)
         if not self._flags["bootstrap"]:
             given = self._flags.args
             options = with_quick_drain(given) if service["Kind"] in _ENFORCING_KINDS else given
-            exec_envoy(find_envoy(str(self._flags["envoy-binary"])), text.encode(), options)
+            binary = find_envoy(str(self._flags["envoy-binary"]))
+            if not self._flags["ignore-envoy-compatibility"]:
+                check_version(binary)
+            exec_envoy(binary, text.encode(), options)
         out(text)
         return 0
 

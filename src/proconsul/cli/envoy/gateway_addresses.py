@@ -14,7 +14,7 @@ from typing import Any
 from proconsul.cli.errors import CommandError
 from proconsul.config import sockaddr_functions
 
-GATEWAY_PORT = 443
+GATEWAY_PORT = 8443
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +27,7 @@ class AddressFlag:
 
 
 def parse_address(text: str) -> AddressFlag:
-    """Parses `ip:port`, `[v6]:port`, an IP address (port 443), `:port` or a go-sockaddr template.
+    """Parses `ip:port`, `[v6]:port`, an IP address (port 8443), `:port` or a go-sockaddr template.
 
     Raises ValueError with Consul's text.
     """
