@@ -99,14 +99,24 @@ async def topology(
         allowed = {
             other for other, row in deciding.items() if row.permissions or row.action != "deny"
         }
+        inferred = await run_steps(_inferred(instances.values(), name, side))
+        is_open = WILDCARD in allowed if WILDCARD in deciding else default_allows
+        sources = (
+            dict.fromkeys(
+                inferred - deciding.keys() if is_open else (),
+                "wildcard-intention" if WILDCARD in deciding else "default-allow",
+            )
+            | dict.fromkeys(allowed, "specific-intention")
+            | dict.fromkeys(declared, "proxy-registration")
+        )
         edges[title] = [
             Edge(
                 other,
                 instances[other],
-                "proxy-registration" if other in declared else "specific-intention",
+                sources[other],
                 _decision(deciding.get(other) or deciding.get(WILDCARD), default=default_allows),
             )
-            for other in sorted((declared | allowed) & instances.keys())
+            for other in sorted(sources.keys() & instances.keys())
         ]
     return out, chain.protocol if chain else "tcp", edges
 
@@ -130,6 +140,21 @@ def _registered(
                     callers.add(owner)
         yield
     return services, called, callers
+
+
+def _inferred(
+    services: Iterable[list[c.CheckServiceNode]], name: str, side: str
+) -> Steps[set[str]]:
+    """Returns the possible neighbours of a service by transparent proxies, which need no upstreams."""
+    in_mesh, transparent = set[str](), set[str]()
+    for instances in services:
+        for row in instances:
+            in_mesh.add(c.mesh_name(row.service))
+            if row.service.proxy.mode == c.TRANSPARENT:
+                transparent.add(c.mesh_name(row.service))
+            yield
+    own, others = (transparent, in_mesh) if side == "source" else (in_mesh, transparent)
+    return others - {name} if name in own else set()
 
 
 async def _intentions(

@@ -35,7 +35,7 @@ async def gateway_intentions(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def service_topology(api: HttpApi, req: ApiRequest) -> Response:
-    """GET /v1/internal/ui/service-topology/:service: its neighbours by upstreams and exact intentions."""
+    """GET /v1/internal/ui/service-topology/:service: its neighbours by upstreams and intentions."""
     name, options = req.required_rest("Missing service name"), query_options(req, api.config)
     default = api.agent.core.acl.settings.allows_calls_by_default
     out, protocol, edges = await topology(

@@ -1,0 +1,33 @@
+"""The neighbours of a service whose proxy is transparent."""
+
+from __future__ import annotations
+
+import asyncio
+
+from why_support import TwoDatacenters
+
+from proconsul.domain import catalog as c
+from proconsul.rpc.overviews import topology
+
+
+def test_a_transparent_proxy_calls_all_services_of_the_mesh_that_intentions_allow() -> None:
+    """Consul #10016."""
+
+    def neighbours(name: str, side: str) -> dict[str, str]:
+        options = {"datacenter": "dc1", "token": "secret"}
+        *_, edges = asyncio.run(topology(mesh.rpc, name, options, default_allows=True))
+        return {edge.service: edge.source for edge in edges[side]}
+
+    mesh = TwoDatacenters()
+    for name in ("web", "db", "vault", "outside"):
+        mesh.dc1.register(name)
+    mesh.dc1.sidecar("db")
+    mesh.dc1.sidecar("vault")
+    mesh.dc1.register(
+        "p", kind=c.CONNECT_PROXY, proxy=c.ConnectProxyConfig("web", mode=c.TRANSPARENT)
+    )
+    mesh.dc1.intend("*", "vault", "deny")
+    assert neighbours("web", "Upstream") == {"db": "default-allow"}
+    assert neighbours("db", "Upstream") == neighbours("vault", "Downstream") == {}
+    mesh.dc1.intend("*", "db", "allow")
+    assert neighbours("db", "Downstream") == {"web": "wildcard-intention"}
