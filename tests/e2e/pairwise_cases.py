@@ -104,19 +104,26 @@ def covering_array(rng: random.Random) -> list[Case]:
 def batches(cases: list[Case]) -> Iterator[Batch]:
     """Packs the cases into few batches."""
     while cases:
-        candidates = (_batch(cases, *modes) for modes in itertools.permutations(MODES, 2))
+        candidates = (_batch(cases, *modes) for modes in itertools.permutations((*MODES, ""), 2))
         batch = max(candidates, key=lambda batch: len(batch.cases))
         cases = [case for case in cases if case not in batch.cases]
         yield batch
 
 
 def _batch(cases: list[Case], global_mode: str, proxy_mode: str) -> Batch:
-    """`proxy-defaults` must contradict each case that sets its mode elsewhere, or it would hide a fault."""
+    """`proxy-defaults` must contradict each case that sets its mode elsewhere, or it would hide a fault.
+
+    The exception follows from Consul's precedence: agents merge `proxy-defaults` into their sidecars, so the
+    destination's `service-defaults` decide only if there is no global mode.
+    """
     batch, used = Batch([], global_mode, proxy_mode), Counter[str]()
     for case in cases:
         needed = Counter((case.datacenter, case.decoy_datacenter) * case.has_sidecars)
+        is_last_choice = case.mode_set_in == "service-defaults" and case.upstream != "ingress"
         if (
-            (case.mode == global_mode) == (case.mode_set_in == "proxy-defaults")
+            not (is_last_choice and global_mode)
+            and (bool(global_mode) or is_last_choice or case.mode != "none")
+            and (case.mode == global_mode) == (case.mode_set_in == "proxy-defaults")
             and (case.mode == proxy_mode or case.mode_set_in != "proxy")
             and all(count <= SIDECARS for count in (used + needed).values())
         ):

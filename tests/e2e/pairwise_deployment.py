@@ -110,12 +110,9 @@ class Deployment(ExitStack):
             for upstream in (*faulty, *self._upstreams[name])
         ]
         self._rng.shuffle(upstreams)
-        # With an instance's ID, the agent merges `proxy-defaults` into the registration. As in Consul 1.8,
-        # their mode then overrides that in the destination's `service-defaults`.
-        may_merge = all(case.mode_set_in != "service-defaults" for case in self._batch.cases)
         sidecar = sidecar_of(
             name,
-            DestinationServiceID=self._rng.choice(("", "app")) if may_merge else "",
+            DestinationServiceID=self._rng.choice(("", "app")),
             MeshGateway={"Mode": self._batch.proxy_mode if name == "job" else ""},
             Upstreams=upstreams,
         )

@@ -184,12 +184,18 @@ def check_service(service: NodeService) -> list[str]:
             wrong.append(
                 "Proxy.DestinationServiceName must be non-empty for Connect proxy services"
             )
+        if proxy.destination_service_name == "*":
+            wrong.append(
+                "Proxy.DestinationServiceName must not be a wildcard for Connect proxy services"
+            )
         if service.port == 0:
             wrong.append("Port must be set for a Connect proxy")
         if service.connect.native:
             wrong.append("A Proxy cannot also be Connect Native, only typical services")
         wrong += islice(_wrong_upstreams(proxy.upstreams or ()), _PROBLEMS_MAX)
         wrong += islice(_wrong_paths(proxy.expose.paths or ()), _PROBLEMS_MAX)
+    elif service.connect.native and not (service.port or service.socket_path):
+        wrong.append("Port or SocketPath must be set for a Connect native service.")
     if service.is_gateway:
         if service.port == 0 and kind != INGRESS_GATEWAY:
             wrong.append(f"Port must be non-zero for a {kind}")
@@ -257,6 +263,8 @@ def _upstream_problem(upstream: Upstream) -> str | None:
         return f"unknown upstream destination type: {go_quote(upstream.destination_type)}"
     if not upstream.destination_name:
         return "upstream destination name cannot be empty"
+    if upstream.destination_name == "*":
+        return "upstream destination name cannot be a wildcard"
     path, mode = upstream.local_bind_socket_path or "", upstream.local_bind_socket_mode
     if upstream.local_bind_port == 0 and not path:
         return "upstream local bind port cannot be zero"

@@ -186,7 +186,7 @@ def _chain(inbound: Inbound, guard: _Guard, proxy: Any) -> bytes:
         name="~".join((inbound.cluster, *guard.hints, guard.digest)),
         filter_chain_match=match,
         transport_socket_connect_timeout={"seconds": 10},
-        transport_socket=tls.accepting(inbound.service, callers=callers),
+        transport_socket=tls.accepting(inbound.service, inbound.protocol, callers=callers),
         filters=[*map(listener_components_pb2.Filter.FromString, guard.filters), proxy],
     )
     return encode(chain)

@@ -221,7 +221,7 @@ def _custom_public_listener(inbound: Inbound, config: Mapping[str, Any] | None) 
     listener = parse_resource(Settings(config), "envoy_public_listener_json")
     guard = connection_guard(inbound.access)
     callers = caller_check(inbound.access)
-    socket = tls.accepting(inbound.service, callers=callers)
+    socket = tls.accepting(inbound.service, inbound.protocol, callers=callers)
     chains = [*listener.filter_chains]
     if listener.HasField("default_filter_chain"):
         chains.append(listener.default_filter_chain)
@@ -263,7 +263,9 @@ def _exposed(path: ExposePath, public: Bind, application: str, agent: str, has_i
     yield routes_resource(listener.name, [route])
     proxy = http_filter(f"exposed_path_filter_{name}_{path.listener_port}", protocol, listener.name)
     match = listener.filter_chains.add(filters=[proxy]).filter_chain_match
-    for caller in sorted({"127.0.0.0/8", "::1", agent}) if path.parsed_from_check else ():
+    # On a kernel without IPv6, Envoy rejects a listener that mentions such an address.
+    callers = {"127.0.0.0/8", agent} | ({"::1"} if ":" in host else set())
+    for caller in sorted(callers) if path.parsed_from_check else ():
         network = ipaddress.ip_network(caller)
         match.source_prefix_ranges.add(
             address_prefix=str(network.network_address), prefix_len={"value": network.prefixlen}

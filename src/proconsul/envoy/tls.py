@@ -18,6 +18,7 @@ from proconsul.domain.config_entries.ingress_tls import GatewayTLSConfig
 from proconsul.domain.config_entries.terminating_gateway import LinkedService
 from proconsul.domain.config_entries.tls_options import CIPHER_SUITES, TLS_VERSIONS, TlsOptions
 from proconsul.envoy.assembly import Part
+from proconsul.envoy.clusters import HTTP2_PROTOCOLS
 from proconsul.envoy.resources import FROM_AGENT, XdsResource, pack, within_limit
 from proconsul.util.address import is_ip
 
@@ -55,13 +56,15 @@ def secrets(trust: Trust, leaf: Leaf) -> Part:
     yield XdsResource.of(own.name, own)
 
 
-def accepting(service: str, *, callers: Any) -> Any:
+def accepting(service: str, protocol: str, *, callers: Any) -> Any:
     """Returns the transport socket of a listener that shows the certificate of `service`.
 
-    `callers` is the `validation` of their certificates.
+    `callers` is the `validation` of their certificates. Native gRPC clients insist on the ALPN name `h2`.
+    `http/1.1` is never selected, because callers that pass TCP on offer it whatever they carry.
     """
     context = tls_pb2.DownstreamTlsContext(require_client_certificate={"value": True})
-    return _socket(context, _common(service, ()), callers)
+    alpn = ("h2",) if protocol in HTTP2_PROTOCOLS else ()
+    return _socket(context, _common(service, alpn), callers)
 
 
 def accepting_external(gateway: str, wanted: GatewayTLSConfig, alpn: Sequence[str]) -> Any | None:

@@ -31,7 +31,7 @@ from proconsul.envoy.listeners import (
     tcp_filter,
     upstream_tcp_filter,
 )
-from proconsul.envoy.names import source_hint, upstream_statistics
+from proconsul.envoy.names import service_statistics, source_hint, upstream_statistics
 from proconsul.envoy.resources import XdsResource, encode, pack, within_limit
 from proconsul.envoy.routes import virtual_host
 from proconsul.envoy.upstreams import ResolvedUpstream, UpstreamTarget, add_clusters
@@ -50,12 +50,20 @@ class Dialed(Struct, frozen=True, order=True):
     port: int = 0
 
 
+class DirectTarget(Struct, frozen=True):
+    """A service whose instances are dialed by their own addresses."""
+
+    service: str
+    names: UpstreamTarget
+    connect_timeout_s: float
+
+
 class Outbound(Struct, frozen=True):
     """Where redirected connections go. No key is in both `upstreams` and `instances`."""
 
     bind: Bind
     upstreams: dict[Dialed, ResolvedUpstream]
-    instances: dict[Dialed, UpstreamTarget]
+    instances: dict[Dialed, DirectTarget]
     """The instances that are dialed directly."""
     mesh_destinations_only: bool
     ambiguous: tuple[Dialed, ...]
@@ -88,9 +96,10 @@ def add_outbound(assembly: Assembly, source: str, outbound: Outbound) -> None:
             filters[dialed], routes = built or (encode(_refusal()), [])
             assembly.resources += routes
     for dialed, target in outbound.instances.items():
-        name = f"passthrough~{target.sni}"
+        name = f"passthrough~{target.names.sni}"
         assembly.add(name, _direct_cluster, name, source, target)
-        filters[dialed] = encode(tcp_filter(f"upstream_{name}", name, 1))
+        statistics = service_statistics(target.service, target.names.datacenter)
+        filters[dialed] = encode(tcp_filter(statistics, name, 1))
     if is_open := not outbound.mesh_destinations_only:
         assembly.add(PASSTHROUGH, _passthrough_cluster)
     for port, hosts in http_hosts.items():
@@ -187,22 +196,23 @@ def intercept(listener: Any, wanted: Interception, application: str) -> None:
 
 
 def _passthrough_cluster() -> Part:
-    cluster = _original_destination(PASSTHROUGH)
+    cluster = _original_destination(PASSTHROUGH, clusters.CONNECT_TIMEOUT_S)
     both: dict[str, Any] = {"http_protocol_options": {}, "http2_protocol_options": {}}
     options = HttpProtocolOptions(use_downstream_protocol_config=both)
     cluster.typed_extension_protocol_options[options.DESCRIPTOR.full_name].CopyFrom(pack(options))
     yield XdsResource.of(PASSTHROUGH, cluster)
 
 
-def _direct_cluster(name: str, source: str, target: UpstreamTarget) -> Part:
-    cluster, identities = _original_destination(name), sorted((target.identity, *target.aliases))
+def _direct_cluster(name: str, source: str, direct: DirectTarget) -> Part:
+    cluster, target = _original_destination(name, direct.connect_timeout_s), direct.names
+    identities = sorted((target.identity, *target.aliases))
     socket = tls.calling(source, target.sni, identities, [source_hint(source)])
     cluster.transport_socket.CopyFrom(socket)
     yield XdsResource.of(name, cluster)
 
 
-def _original_destination(name: str) -> Any:
-    cluster = clusters.new_cluster(name, clusters.CONNECT_TIMEOUT_S)
+def _original_destination(name: str, connect_timeout_s: float) -> Any:
+    cluster = clusters.new_cluster(name, connect_timeout_s)
     cluster.ClearField("outlier_detection")
     cluster.type, cluster.lb_policy = cluster.ORIGINAL_DST, cluster.CLUSTER_PROVIDED
     return cluster

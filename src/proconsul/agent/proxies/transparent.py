@@ -33,8 +33,14 @@ from proconsul.domain.virtual_ips import (
 )
 from proconsul.envoy.listeners import Bind
 from proconsul.envoy.sidecar import UPSTREAM_HATCHES
-from proconsul.envoy.transparent import OUTBOUND_LISTENER, Dialed, Interception, Outbound
-from proconsul.envoy.upstreams import ResolvedUpstream, UpstreamTarget
+from proconsul.envoy.transparent import (
+    OUTBOUND_LISTENER,
+    Dialed,
+    DirectTarget,
+    Interception,
+    Outbound,
+)
+from proconsul.envoy.upstreams import ResolvedUpstream
 from proconsul.rpc import methods
 from proconsul.util.address import is_ip
 from proconsul.util.errors import ProconsulError
@@ -59,7 +65,7 @@ class _Claim(NamedTuple):
 
     dialed: Dialed
     service: str
-    target: ResolvedUpstream | UpstreamTarget
+    target: ResolvedUpstream | DirectTarget
     is_assigned: bool = False
     """True for a virtual IP from the servers. Other addresses are the service's own choice."""
 
@@ -145,7 +151,7 @@ def collect_transparent(
     outbound = Outbound(
         Bind(OUTBOUND_LISTENER, "127.0.0.1", settings.outbound_listener_port or OUTBOUND_PORT),
         {key: to for key, to in targets.items() if isinstance(to, ResolvedUpstream)},
-        {key: to for key, to in targets.items() if isinstance(to, UpstreamTarget)},
+        {key: to for key, to in targets.items() if isinstance(to, DirectTarget)},
         allowed.mesh_destinations_only,
         tuple(sorted(key for key in denied if not _is_reserved(key.host))),
     )
@@ -173,8 +179,9 @@ def _claims(
             yield _Claim(Dialed(address), name, upstream, is_assigned=True)
         for address in _limited(local.virtual, TAGGED_MAX, name, inputs):
             yield _Claim(_dialed(address), name, upstream)
+    direct = collector.direct_target(name, upstream)
     for address in _limited(local.dialed_directly, DIRECT_MAX, name, inputs):
-        yield _Claim(_dialed(address), name, collector.local_target(name))
+        yield _Claim(_dialed(address), name, direct)
 
 
 def _limited(hosts: Iterable[str], limit: int, service: str, inputs: ProxyInputs) -> list[str]:

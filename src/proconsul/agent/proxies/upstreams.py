@@ -20,6 +20,7 @@ from proconsul.domain.spiffe import DEFAULT_NAMESPACE, SpiffeServiceId
 from proconsul.envoy.endpoints import ClusterEndpoint
 from proconsul.envoy.names import service_sni, trust_domain_of
 from proconsul.envoy.tls import Trust
+from proconsul.envoy.transparent import DirectTarget
 from proconsul.envoy.upstreams import ResolvedUpstream, UpstreamTarget
 from proconsul.util.unsupported import PEERING
 
@@ -87,7 +88,18 @@ class Upstreams:
         found = self._inputs.get(fetch.instances, service, here, ServiceResolverSubset(), True)
         return found or fetch.Instances(service, here)
 
-    def local_target(self, service: str, subset: str = "") -> UpstreamTarget:
+    def direct_target(self, service: str, upstream: ResolvedUpstream | None) -> DirectTarget:
+        """Returns how single instances are called. The timeout is that of the service in its own chain."""
+        chain = upstream.chain if upstream else chains.CompiledDiscoveryChain()
+        timeouts_ns = (
+            node.resolver.connect_timeout_ns
+            for node in (chain.nodes or {}).values()
+            if node.resolver and (chain.targets or {})[node.resolver.target].service == service
+        )
+        timeout_s = next(timeouts_ns, CONNECT_TIMEOUT_NS) / 1e9
+        return DirectTarget(service, self._local_target(service), timeout_s)
+
+    def _local_target(self, service: str, subset: str = "") -> UpstreamTarget:
         """Returns the names of a service in this datacenter, without endpoints."""
         sni = service_sni(service, self._datacenter, self._trust_domain, subset=subset)
         target = chains.DiscoveryTarget(service=service, datacenter=self._datacenter, sni=sni)
@@ -101,7 +113,7 @@ class Upstreams:
             cluster = f"{cluster}~{name}"
         target = chains.DiscoveryTarget(service=name, datacenter=here, name=cluster)
         gateways = replace(
-            self.local_target(name, subset),
+            self._local_target(name, subset),
             endpoints=tuple(sorted(self.local_instances(name).terminating)),
             is_routed_by_sni=True,
         )

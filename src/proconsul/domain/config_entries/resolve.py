@@ -45,9 +45,8 @@ _MERGE_DEPTH_MAX = 64
 
 
 def takes_defaults(service: NodeService) -> bool:
-    """True for a gateway, and for a proxy of one instance. As in Consul, others are left as they are."""
-    is_sidecar = service.kind == CONNECT_PROXY and bool(service.proxy.destination_service_id)
-    return is_sidecar or service.is_gateway
+    """True for sidecars and gateways."""
+    return service.kind == CONNECT_PROXY or service.is_gateway
 
 
 def request_for(service: NodeService) -> ServiceConfigRequest:

@@ -21,7 +21,7 @@ from proconsul.domain.catalog import (
     TransparentProxyConfig,
 )
 from proconsul.domain.config_entries.destination import DestinationConfig
-from proconsul.domain.config_entries.entry import ConfigEntry, unset_if_empty
+from proconsul.domain.config_entries.entry import WILDCARD, ConfigEntry, unset_if_empty
 from proconsul.domain.config_entries.proxy_defaults import ProxyConfigEntry, default_protocol
 from proconsul.domain.config_entries.upstream_config import (
     UpstreamConfiguration,
@@ -89,6 +89,10 @@ class ServiceConfigEntry(ConfigEntry, frozen=True, gc=False):
 
     @override
     def problems(self) -> Iterator[str]:
+        if not self.name:
+            yield "Name is required"
+        if self.name == WILDCARD:
+            yield "service-defaults name must be the name of a service, and not a wildcard"
         yield from super().problems()
         yield from mode_problems(self.mode, self.transparent_proxy or None, self.mutual_tls_mode)
         yield from balance_problems(

@@ -13,6 +13,7 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.config_entries.entry import WILDCARD, ConfigEntry
 from proconsul.domain.config_entries.load_balancer import LoadBalancer
 from proconsul.domain.fields import Kept, Later, Tag
+from proconsul.domain.filters.filter import FilterError
 from proconsul.domain.json_view import DurationString, LaterDuration
 from proconsul.domain.levels import Level
 from proconsul.util.goduration import format_duration_ns
@@ -86,6 +87,8 @@ class ServiceResolverConfigEntry(ConfigEntry, frozen=True, gc=False):
                 yield "Subset defined with empty name"
             if (reason := _subset_problem(name)) is not None:
                 yield f"Subset {quote(name)} is invalid: {reason}"
+            if subsets[name].filter and (reason := _filter_problem(subsets[name].filter)):
+                yield f"Filter for subset {quote(name)} is not a valid expression: {reason}"
         if self.default_subset and self.default_subset not in subsets:
             yield f"DefaultSubset {quote(self.default_subset)} is not a valid subset"
         if self.redirect is not None:
@@ -179,4 +182,15 @@ def _subset_problem(name: str) -> str | None:
             "must be 63 characters or fewer, begin or end with lower case alphanumeric "
             "characters, and contain lower case alphanumeric characters or '-' in between"
         )
+    return None
+
+
+def _filter_problem(expression: str) -> str | None:
+    """As in Consul, only the syntax is checked, and not the selectors."""
+    from proconsul.domain.filters.grammar import parse
+
+    try:
+        parse(expression)
+    except FilterError as error:
+        return str(error)
     return None

@@ -73,8 +73,8 @@ class ConfigEntries:
         entry = request.entry.normalize()
         op = request.op if request.op == c.UPSERT_CAS else c.UPSERT
         request = replace(request, op=op, entry=entry)
-        if entry.kind == c.SERVICE_INTENTIONS:
-            self._require_write(entry, call)  # before the work of compiling regular expressions
+        if entry.kind in (c.SERVICE_INTENTIONS, c.SERVICE_RESOLVER):
+            self._require_write(entry, call)  # before the work of parsing patterns and filters
         await validate_entry(entry)
         self._require_write(entry, call)
         self._require_spellings(entry, call)

@@ -131,10 +131,9 @@ class Intentions:
         elif old is None:
             raise RequestError(f"Cannot modify non-existent intention: '{new.id}'")
         elif old.sides != new.sides:
+            _refuse_other_destination(old, new)
             has_own_id = old.id != source_id(old.source_name, old.destination_name)
-            if old.destination_name != new.destination_name or not (
-                intentions.is_migrated and has_own_id
-            ):
+            if not (intentions.is_migrated and has_own_id):
                 raise RequestError(
                     "the services of an intention in service-intentions cannot be changed: create another one"
                 )
@@ -184,20 +183,21 @@ class Intentions:
 
     def _updated(self, intention: ixn.Intention, authorizer: Authorizer) -> ixn.Intention:
         require(ixn.can_write(intention, authorizer))
-        self._existing(intention.id, "modify", authorizer)
+        _refuse_other_destination(self._existing(intention.id, "modify", authorizer), intention)
         intention.check_raw()
         intention = ixn.completed(intention.updated(self._context.unix_ns()))
         ixn.validate(intention)
         return ixn.with_hash(intention)
 
-    def _existing(self, intention_id: str, verb: str, authorizer: Authorizer) -> None:
-        """Raises unless the intention exists and the caller may write it as it is now."""
+    def _existing(self, intention_id: str, verb: str, authorizer: Authorizer) -> ixn.Intention:
+        """Returns the intention. Raises unless it exists and the caller may write it as it is now."""
         if problem := id_problem(intention_id, "failed intention lookup"):
             raise RequestError(f"Intention lookup failed: {problem}")
         existing = self._context.store.intentions.get(intention_id).value
         if existing is None:
             raise RequestError(f"Cannot {verb} non-existent intention: '{intention_id}'")
         require(ixn.can_write(existing, authorizer))
+        return existing
 
     async def get(self, request: m.IntentionQueryRequest, call: Call) -> ixn.IndexedIntentions:
         exact = None if request.intention_id else request.exact
@@ -316,6 +316,13 @@ def _for_consul(intention: ixn.Intention) -> ixn.Intention:
     """Drops permissions that Consul's proxies would misread. The action `deny` remains."""
     is_misread = intention.permissions and has_later_matchers(intention.permissions)
     return replace(intention, permissions=UNSET) if is_misread else intention
+
+
+def _refuse_other_destination(old: ixn.Intention, new: ixn.Intention) -> None:
+    if old.destination_name != new.destination_name:
+        raise RequestError(
+            "Cannot modify Destination partition/namespace/name for an intention once it exists."
+        )
 
 
 def _refuse_duplicate(other: ixn.Intention | None) -> None:

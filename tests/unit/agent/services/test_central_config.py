@@ -167,8 +167,7 @@ def test_a_registration_waits_for_the_servers_and_fails_without() -> None:
 @pytest.mark.parametrize("enabled", [True, False])
 def test_other_services_are_none_of_its_business(enabled: bool) -> None:
     async def test(servers: Servers, config: CentralConfig, _: list[NodeService]) -> None:
-        shared = replace(PROXY.proxy, destination_service_id="")
-        plain = replace(PROXY, proxy=shared)
+        plain = NodeService(id="web", service="web")
         one = plain if enabled else PROXY
         await config.fetch(one, "")
         assert config.registered(one, "") is one

@@ -41,7 +41,7 @@ def test_registrations_claim_a_limited_number_of_addresses() -> None:
     inputs: Any = SimpleNamespace(leave_out=lambda name, _reason: left_out.append(name))
     instances = SimpleNamespace(virtual=many, dialed_directly=many)
     collector: Any = SimpleNamespace(
-        collect=str, local_target=str, local_instances=lambda _: instances
+        collect=str, direct_target=lambda *_: None, local_instances=lambda _: instances
     )
     claims = list(_claims(v.ImplicitUpstream(addresses=("240.0.0.1",)), collector, inputs))
     assert (len(claims), len(left_out)) == (1 + TAGGED_MAX + DIRECT_MAX, 2)

@@ -129,3 +129,43 @@ def test_only_a_disabled_host_rewrite_is_stored_and_is_refused_beside_consul(
     gateway = entry("terminating-gateway", Services=[link])
     assert (b"DisableAutoHostRewrite" in encode(gateway)) == is_disabled
     assert bool(unstorable(gateway, "dc1", Level.CONSUL_1_16)) == is_disabled
+
+
+def test_a_proxy_gets_the_defaults_without_the_id_of_an_instance() -> None:
+    """Consul #14962. The merged gateway mode wins over that of the destination, as in Consul 1.16."""
+    server = Datacenter("dc1")
+    proxy = c.ConnectProxyConfig(
+        "web", upstreams=[c.Upstream(destination_name="db", local_bind_port=1)]
+    )
+    server.register("proxy", kind=c.CONNECT_PROXY, proxy=proxy)
+    server.configure("proxy-defaults", "global", MeshGateway={"Mode": "local"})
+    server.configure("service-defaults", "db", MeshGateway={"Mode": "remote"})
+    (row,) = server.call(methods.HEALTH_SERVICE_NODES, MERGING).nodes
+    assert row.service.proxy.upstreams[0].mesh_gateway.mode == "local"
+
+
+def test_service_defaults_cannot_be_named_by_a_wildcard() -> None:
+    """Consul #10069."""
+    with pytest.raises(ProconsulError, match="not a wildcard"):
+        Datacenter("dc1").configure("service-defaults", "*")
+
+
+def test_a_subset_with_a_malformed_filter_is_refused() -> None:
+    """Consul #11293."""
+    with pytest.raises(ProconsulError, match='Filter for subset "v1" is not a valid expression'):
+        Datacenter("dc1").configure("service-resolver", "db", Subsets={"v1": {"Filter": "v = 1"}})
+
+
+def test_a_proxy_neither_represents_nor_calls_a_wildcard() -> None:
+    """Consul #9894."""
+    proxy = c.ConnectProxyConfig("*", upstreams=[c.Upstream(destination_name="*")])
+    problems = check_service(c.NodeService(c.CONNECT_PROXY, port=1, proxy=proxy))
+    assert ["be a wildcard" in problem for problem in problems] == [True, True]
+
+
+def test_a_native_service_needs_a_port_or_a_socket() -> None:
+    """Consul #12881."""
+    native = c.ServiceConnect(native=True)
+    assert "Port or SocketPath" in check_service(c.NodeService(connect=native))[0]
+    assert not check_service(c.NodeService(connect=native, port=1))
+    assert not check_service(c.NodeService(connect=native, socket_path="/a"))

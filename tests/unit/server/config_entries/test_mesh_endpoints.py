@@ -171,11 +171,21 @@ def test_intentions_need_permissions_on_their_destination() -> None:
     ):  # fmt: skip
         with pytest.raises(PermissionDeniedError):
             change(op, intention_id, to)
-    change("update", mine, "ok-db3")
+    change("update", mine, "ok-db")
     server.create("x", "y")
     found = server.call(methods.INTENTION_LIST, o.DCSpecificRequest(), only_ok())
     assert {one.id for one in found.intentions} == {mine, other}, "the source's reader sees it, too"
     change("delete", mine, "")
+
+
+def test_an_intention_keeps_its_destination() -> None:
+    """Consul #8834."""
+    server = MeshServerInMemory()
+    moved = ixn.Intention(
+        id=server.create("a", "db"), source_name="a", destination_name="other", action="deny"
+    )
+    with pytest.raises(RequestError, match="Cannot modify Destination"):
+        server.call(methods.INTENTION_APPLY, ixn.IntentionRequest(op="update", intention=moved))
 
 
 def test_what_intentions_refuse() -> None:

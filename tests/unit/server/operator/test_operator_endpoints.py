@@ -84,7 +84,7 @@ def test_usage_counts_what_the_catalog_holds() -> None:
     proxy = c.ConnectProxyConfig(destination_service_name="web")
     for node, service in (
         ("n1", c.NodeService(service="consul", port=8300)),
-        ("n1", c.NodeService(service="web", connect=c.ServiceConnect(native=True))),
+        ("n1", c.NodeService(service="web", port=80, connect=c.ServiceConnect(native=True))),
         ("n2", c.NodeService(service="web")),
         ("n2", c.NodeService(service="web-proxy", kind=c.CONNECT_PROXY, port=1, proxy=proxy)),
     ):
