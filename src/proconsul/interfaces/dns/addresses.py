@@ -14,12 +14,19 @@ from proconsul.domain.catalog import (
     Node,
     NodeService,
 )
+from proconsul.domain.tagged_addresses import (
+    ANY_FAMILY,
+    IPV4,
+    IPV6,
+    Families,
+    choose_address,
+    choose_service_address,
+    wan_port,
+)
 from proconsul.interfaces.dns.settings import DnsSettings
 from proconsul.wire import dns
 
-LAN_IPV4, LAN_IPV6 = "lan_ipv4", "lan_ipv6"
-WAN, WAN_IPV4, WAN_IPV6 = "wan", "wan_ipv4", "wan_ipv6"
-_TAGS = (LAN_IPV4, LAN_IPV6, WAN, WAN_IPV4, WAN_IPV6)
+_FAMILIES: dict[int, Families] = {dns.A: IPV4, dns.AAAA: IPV6}
 _ADDRESSES_KEPT = 4096
 _IP_CHARS_MAX = 45
 _IPV4 = re.compile(r"(?:(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])(?:\.(?!$)|$)){4}")
@@ -47,42 +54,24 @@ def ip_bytes(text: str) -> bytes | None:
     return ip.packed
 
 
-def _chosen(qtype: int, default: str, v4: str, v6: str) -> str:
-    """Returns the tagged address for the question: IPv4 for A, IPv6 for AAAA, or either, IPv6 first."""
-    if v6 and qtype != dns.A:
-        return v6
-    if v4 and qtype != dns.AAAA:
-        return v4
-    return default
-
-
 def node_address(settings: DnsSettings, node: Node, qtype: int) -> str:
     """Returns the address at which this datacenter reaches the node."""
-    tagged = node.tagged_addresses or {}
-    default, v4, v6 = node.address, tagged.get(LAN_IPV4, ""), tagged.get(LAN_IPV6, "")
-    if settings.translate_wan_addrs and node.datacenter != settings.datacenter:
-        default, v4 = tagged.get(WAN, default), tagged.get(WAN_IPV4, v4)
-        v6 = tagged.get(WAN_IPV6, v6)
-    return _chosen(qtype, default, v4, v6)
+    wan = settings.translate_wan_addrs and node.datacenter != settings.datacenter
+    families = _FAMILIES.get(qtype, ANY_FAMILY)
+    return choose_address(node.address, node.tagged_addresses, families, wan=wan)
 
 
 def service_address(settings: DnsSettings, dc: str, service: NodeService, qtype: int) -> str:
     """Returns the service's own address, or "" if it has none. `dc` is the service's datacenter."""
-    given = service.tagged_addresses
-    tagged = {tag: given[tag].address for tag in _TAGS if tag in given} if given else {}
-    default, v4, v6 = service.address, tagged.get(LAN_IPV4, ""), tagged.get(LAN_IPV6, "")
-    if settings.translate_wan_addrs and dc != settings.datacenter:
-        default, v4 = tagged.get(WAN, default), tagged.get(WAN_IPV4, v4)
-        v6 = tagged.get(WAN_IPV6, v6)
-    return _chosen(qtype, default, v4, v6)
+    wan = settings.translate_wan_addrs and dc != settings.datacenter
+    families = _FAMILIES.get(qtype, ANY_FAMILY)
+    return choose_service_address(service.address, service.tagged_addresses, families, wan=wan)
 
 
 def service_port(settings: DnsSettings, dc: str, service: NodeService) -> int:
     """Returns the service's port. For another datacenter this is the port of its WAN address."""
     if settings.translate_wan_addrs and dc != settings.datacenter:
-        wan = (service.tagged_addresses or {}).get(WAN)
-        if wan is not None and wan.port:
-            return wan.port
+        return wan_port(service.port, service.tagged_addresses)
     return service.port
 
 

@@ -32,6 +32,7 @@ from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import meta_filters, query_options, query_source
 from proconsul.interfaces.http.query import ApiRequest
+from proconsul.interfaces.http.wan_view import view_for
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method
@@ -116,7 +117,8 @@ def nodes(api: HttpApi, req: ApiRequest) -> HandlerResult:
     )
 
     def render(out: IndexedNodes) -> Response:
-        return api.json(req, Rows(out.nodes or [], json_view), api.meta(out, request), cache=True)
+        rows = Rows(out.nodes or [], view_for(api.config, request.datacenter))
+        return api.json(req, rows, api.meta(out, request), cache=True)
 
     return api.query(methods.CATALOG_LIST_NODES, request, render)
 
@@ -149,7 +151,7 @@ def _instances(api: HttpApi, req: ApiRequest, request: ServiceSpecificRequest) -
     count(api, methods.CATALOG_SERVICE_NODES)
 
     def render(out: IndexedServiceNodes) -> Response:
-        rows = Rows(out.service_nodes or [], json_view)
+        rows = Rows(out.service_nodes or [], view_for(api.config, request.datacenter))
         return api.json(req, rows, api.meta(out, request), cache=True)
 
     return api.query(methods.CATALOG_SERVICE_NODES, request, render, cache=CATALOG_SERVICES)
@@ -200,13 +202,14 @@ def node(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/catalog/node/:name"""
     count(api, methods.CATALOG_NODE_SERVICES)
     request = node_request(api, req)
+    view = view_for(api.config, request.datacenter)
 
     def render(out: IndexedNodeServices) -> Response:
         head = api.meta(out, request)
         if (found := out.node_services) is None:
             return api.json(req, None, head)
         services = found.services or {}
-        tree = {"Node": found.node and json_view(found.node), "Services": Rows(services, json_view)}
+        tree = {"Node": found.node and view(found.node), "Services": Rows(services, view)}
         return api.json(req, tree, head, cache=True)
 
     return api.query(methods.CATALOG_NODE_SERVICES, request, render)
@@ -216,11 +219,12 @@ def node_services(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/catalog/node-services/:name"""
     count(api, methods.CATALOG_NODE_SERVICE_LIST)
     request = node_request(api, req)
+    view = view_for(api.config, request.datacenter)
 
     def render(out: IndexedNodeServiceList) -> Response:
         found = out.node_services
-        services = None if found.services is None else Rows(found.services, json_view)
-        tree = {"Node": found.node and json_view(found.node), "Services": services}
+        services = None if found.services is None else Rows(found.services, view)
+        tree = {"Node": found.node and view(found.node), "Services": services}
         return api.json(req, tree, api.meta(out, request), cache=True)
 
     return api.query(methods.CATALOG_NODE_SERVICE_LIST, request, render)

@@ -21,6 +21,7 @@ from proconsul.interfaces.http.errors import bad_request
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import meta_filters, query_options, query_source
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
+from proconsul.interfaces.http.wan_view import view_for
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method, QueryT
@@ -89,7 +90,8 @@ def _instances(api: HttpApi, req: ApiRequest, request: ServiceSpecificRequest) -
         found = out.nodes or []
         if only_passing:
             found = [instance for instance in found if instance.is_passing]
-        return api.json(req, Rows(found, json_view), api.meta(out, request), cache=True)
+        rows = Rows(found, view_for(api.config, request.datacenter))
+        return api.json(req, rows, api.meta(out, request), cache=True)
 
     return api.query(methods.HEALTH_SERVICE_NODES, request, render, cache=HEALTH_SERVICES)
 

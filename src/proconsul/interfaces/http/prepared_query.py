@@ -20,6 +20,7 @@ from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import consistency_of, query_options, query_source
 from proconsul.interfaces.http.query import ApiRequest, parse_bool
 from proconsul.interfaces.http.responses import meta_view
+from proconsul.interfaces.http.wan_view import view_for
 from proconsul.net.http import Response
 from proconsul.rpc import methods
 from proconsul.rpc.table import Method, QueryT, ResultT
@@ -100,9 +101,10 @@ async def _execute(api: HttpApi, req: ApiRequest, name: str) -> Response:
         request = replace(request, connect=connect)
 
     def render(out: q.PreparedQueryExecuteResponse) -> Response:
+        view = view_for(api.config, out.datacenter)  # the query may have failed over
         body = {
             "Service": out.service,
-            "Nodes": Rows(out.nodes or (), partial(json_view, nulls=True)),
+            "Nodes": Rows(out.nodes or (), partial(view, nulls=True)),
             "DNS": {"TTL": out.dns.ttl},
             "Datacenter": out.datacenter,
             "Failovers": out.failovers,

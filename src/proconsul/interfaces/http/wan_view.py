@@ -1,0 +1,46 @@
+"""Shows the rows of other datacenters with their WAN addresses (`translate_wan_addrs`).
+
+Rows are translated while they are encoded. So long lists work in batches, and cached rows never change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeAlias
+
+from msgspec.structs import replace
+
+from proconsul.domain.catalog import CheckServiceNode, Node, NodeService, ServiceNode
+from proconsul.domain.json_view import View, json_view
+from proconsul.domain.tagged_addresses import choose_address, choose_service_address, wan_port
+from proconsul.interfaces.http.settings import HttpApiConfig
+
+_Row: TypeAlias = Node | NodeService | ServiceNode | CheckServiceNode
+
+
+def view_for(config: HttpApiConfig, datacenter: str) -> Callable[..., View]:
+    """Returns `json_view`, or its translating variant, for the nodes and services of a datacenter."""
+    is_remote = datacenter not in ("", config.datacenter)
+    return _wan_view if config.translate_wan_addrs and is_remote else json_view
+
+
+def _wan_view(row: _Row, nulls: bool = False) -> View:
+    return json_view(_translate(row), nulls)
+
+
+def _translate(row: _Row) -> _Row:
+    match row:
+        case Node():
+            return replace(row, address=choose_address(row.address, row.tagged_addresses, wan=True))
+        case NodeService(tagged_addresses=tagged):
+            address = choose_service_address(row.address, tagged, wan=True)
+            return replace(row, address=address, port=wan_port(row.port, tagged))
+        case ServiceNode(service_tagged_addresses=tagged):
+            return replace(
+                row,
+                address=choose_address(row.address, row.tagged_addresses, wan=True),
+                service_address=choose_service_address(row.service_address, tagged, wan=True),
+                service_port=wan_port(row.service_port, tagged),  # type: ignore[attr-defined]  # generated
+            )
+        case CheckServiceNode():
+            return replace(row, node=_translate(row.node), service=_translate(row.service))
