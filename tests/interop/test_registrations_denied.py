@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -117,3 +118,39 @@ def test_each_is_deregistered_with_its_token(
             assert _put(client, f"/v1/agent/service/deregister/{name}")[0] == 200
     # Permission to write the service is enough, on any node.
     until(lambda: [_services(server, client.name) for client in clients] == [{}, {}])
+
+
+def test_the_status_of_a_service_stays_true_after_its_token_was_deleted(tmp_path: Path) -> None:
+    made = Agents(tmp_path)
+    acl = {"enabled": True, "default_policy": "deny", "tokens": {"master": MASTER}}
+    try:
+        server = made.server(OURS, "srv", acl=acl)
+        until(partial(_master, server, "/v1/acl/token/self"))
+        node = {"NodeIdentities": [{"NodeName": "srv", "Datacenter": "dc1"}]}
+        web = {"ServiceIdentities": [{"ServiceName": "web"}], "AccessorID": USER}
+        assert _put(server, "/v1/acl/token", node | {"SecretID": AGENT})[0] == 200
+        assert _put(server, "/v1/acl/token", web | {"SecretID": OWN})[0] == 200
+        _put(server, "/v1/agent/token/agent", {"Token": AGENT})
+        service = {"Name": "web", "Tags": ["a"], "Check": {"TTL": "1h", "Status": "passing"}}
+        server.request("PUT", f"/v1/agent/service/register?token={OWN}", service)
+        until(partial(_has_status, server, server, "passing"))
+        assert server.request("DELETE", f"/v1/acl/token/{USER}?token={MASTER}")[0] == 200
+        for status in ("critical", "passing"):
+            _put(server, "/v1/agent/check/update/service:web", {"Status": status})
+            until(partial(_has_status, server, server, status))
+
+        (check,) = _master(server, "/v1/health/checks/web")
+        for token, change, code in (
+            (AGENT, {"Output": "x"}, 200),
+            (AGENT, {"Notes": "x"}, 403),
+            (AGENT, {"CheckID": "x"}, 403),
+            ("", {"Output": "x"}, 403),
+        ):
+            body = {"Node": "srv", "SkipNodeUpdate": True, "Check": check | change}
+            assert server.request("PUT", f"/v1/catalog/register?token={token}", body)[0] == code
+
+        for subject in ("maintenance", "service/maintenance/web"):  # with the caller's token
+            server.put(f"/v1/agent/{subject}?enable=true&token={MASTER}")
+        until(lambda: len(_master(server, "/v1/health/state/critical")) == 2)
+    finally:
+        made.close()

@@ -43,6 +43,8 @@ class CheckEntry(Struct):
     """On the monotonic clock; None while not critical."""
     deferred_until: float | None = None
     """If only the output changed, it is not sent before this time (`check_update_interval`)."""
+    in_catalog: HealthCheck | None = None
+    """The row that the catalog last had or accepted; None if the agent knows of none."""
 
 
 class LocalState:
@@ -201,6 +203,8 @@ class LocalState:
         old = self._checks.get(check.check_id)
         if old is not None and old.check.service_id != check.service_id:
             self._unlist(old.check)
+        elif old is not None and not old.deleted:
+            entry.in_catalog = old.in_catalog
         self._checks[check.check_id] = entry
         self._of_service.setdefault(check.service_id, {})[check.check_id] = entry
 

@@ -118,6 +118,10 @@ class CheckType(GoStruct, frozen=True, gc=False):
             raise DefinitionError("TTL must be > 0 for TTL checks")
         if self.output_max_size < 0:
             raise DefinitionError("MaxOutputMaxSize must be positive")
+        if self.failures_before_warning > self.failures_before_critical:
+            raise DefinitionError(
+                "FailuresBeforeWarning can't be higher than FailuresBeforeCritical"
+            )
 
 
 class CheckDefinition(CheckType, frozen=True, gc=False):

@@ -1,6 +1,6 @@
 """Chooses among the tagged addresses of nodes and services, for DNS and HTTP (agent/translate_addr.go).
 
-`wan` is True if `translate_wan_addrs` is set and the row is from another datacenter. The mesh has other rules.
+`wan` is True if `translate_wan_addrs` is set and the row is from another datacenter.
 """
 
 from __future__ import annotations

@@ -53,7 +53,7 @@ async def tcp_probe(
 
 
 async def udp_probe(host: str, port: int, timeout_s: float) -> None:
-    """Sends an empty datagram. Any response is good. Raises `ProbeError`."""
+    """Sends an empty datagram. Raises `ProbeError` if it is refused. Silence passes, as in Consul."""
     loop = asyncio.get_running_loop()
     try:
         async with asyncio.timeout(timeout_s):
@@ -66,7 +66,7 @@ async def udp_probe(host: str, port: int, timeout_s: float) -> None:
                 datagrams.send(b"")
                 await loop.sock_recv(datagrams, 1)
     except TimeoutError:
-        raise ProbeError(f"read udp {host_port((host, port))}: i/o timeout") from None
+        return  # most UDP services do not respond to an empty datagram
     except OSError as error:
         raise ProbeError(
             _dial_failure(host_port((host, port)), error).replace("tcp", "udp", 1)

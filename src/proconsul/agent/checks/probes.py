@@ -120,7 +120,8 @@ class Probes:
             await self._context(spec) if spec.how.tcp_use_tls else None,
             self._server_name(spec),
         )
-        return PASSING, f"TCP connect {spec.how.tcp}: Success"
+        kind = "TCP+TLS" if spec.how.tcp_use_tls else "TCP"
+        return PASSING, f"{kind} connect {spec.how.tcp}: Success"
 
     async def _http(self, spec: CheckSpec) -> tuple[str, str]:
         method = spec.how.method or "GET"

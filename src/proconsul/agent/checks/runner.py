@@ -141,7 +141,8 @@ class _Probing:
             await checkpoint()
             status, output = await self._probes.probe(spec)
             self._report(status, output)
-            if status != CRITICAL:
+            # Quick retries must not use up `failures_before_critical`, which counts intervals.
+            if status != CRITICAL or self._reported != CRITICAL:
                 failing_since, retry = None, FIRST_RETRY_S
                 await asyncio.sleep(interval)
                 continue

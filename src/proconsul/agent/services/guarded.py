@@ -147,7 +147,7 @@ class GuardedRegistrations:
 
         async def change() -> None:
             self._access.authorize_maintenance(authorizer, service_id)
-            await self._registrations.maintenance.begin(service_id, reason)
+            await self._registrations.maintenance.begin(service_id, reason, token)
 
         await self._apply(change)
 

@@ -39,9 +39,13 @@ class Maintenance:
         self._state, self._files, self._clock = state, files, clock
         self._remove_check = remove_check
 
-    async def begin(self, service_id: str | None, reason: str) -> None:
-        """Does nothing if maintenance has begun already. Raises `ProconsulError`."""
-        check, token = self._check(service_id, reason)
+    async def begin(self, service_id: str | None, reason: str, token: str = "") -> None:
+        """Does nothing if maintenance has begun already. Raises `ProconsulError`.
+
+        The check goes to the catalog with the caller's `token`: a node has none, and a service's may be gone.
+        """
+        check, of_service = self._check(service_id, reason)
+        token = token or of_service
         if self._state.check(check.check_id) is None:
             if len(reason) > _SHORT_REASON_CHARS_MAX:
                 self._state.capacity.require([self._claim(check, token)])
@@ -63,7 +67,7 @@ class Maintenance:
             self._remove_check(check.check_id)
 
     def _check(self, service_id: str | None, reason: str = "") -> tuple[HealthCheck, str]:
-        """The check, and the token with which it is registered: that of its service."""
+        """The check, and the token of its service."""
         if service_id is None:
             return _check(NODE_MAINTENANCE, "node", reason), ""
         if self._state.service(service_id) is None:

@@ -179,16 +179,20 @@ class Registrations:
     async def remove_critical(self) -> None:
         """Deregister services that were critical for longer than their checks allow."""
         due = {
-            check.service_id
+            check.service_id: spec
             for check, critical_s in self._state.critical_for(self._clock.monotonic())
             if check.service_id
             and (spec := self.runner.spec(check.check_id)) is not None
             and 0 < spec.deregister_after_s <= critical_s
         }
-        for service_id in due:
+        for service_id, spec in due.items():
             if self._state.service(service_id) is not None:  # a sidecar goes with its service
                 log.info(
-                    "deregistering service: it has been critical too long: service=%s", service_id
+                    "deregistering service: it has been critical for longer than"
+                    " deregister_critical_service_after: service=%s check=%s timeout=%gs",
+                    service_id,
+                    spec.check_id,
+                    spec.deregister_after_s,
                 )
                 self.remove_service(service_id)
                 await checkpoint()

@@ -1,10 +1,12 @@
 """Writes this node, its services and its checks to the catalog, or removes them there.
 
 What ACLs block counts as in sync until the next comparison, because trying again could not help before.
+Only the status of a check is not held back, so that a dead service does not stay passing.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
 
 import msgspec
@@ -12,7 +14,7 @@ from msgspec import Struct, field
 
 from proconsul.agent.config import AgentSettings
 from proconsul.agent.local_state import CheckEntry, LocalState, ServiceEntry
-from proconsul.agent.sync.refusals import is_blocked, missing_permission
+from proconsul.agent.sync.refusals import is_blocked, is_refusal, missing_permission
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain import errors
 from proconsul.domain.base import encode
@@ -25,6 +27,9 @@ log = logging.getLogger("proconsul.anti_entropy")
 
 CHECKS_BYTES_MAX = 64 * 1024
 """The limit for the encoded checks in one request, so that it stays within the servers' limits."""
+WITHDRAW_AFTER_S = 30.0
+"""How long a check whose status cannot be written must be critical before its service is withdrawn. Checks
+are briefly critical after a restart, and the service cannot come back without a valid token."""
 _WORST_FIRST = {WARNING: 1, PASSING: 2}
 """The keys for sorting checks by status. Critical ones get 0."""
 
@@ -145,11 +150,13 @@ class CatalogWriter:
                 ),
             )
             self._postpone(error, entry, *sent)
+            for check in sent:
+                await self._send_status(check)
             return
         log.info("Synced service: service=%s", service.id)
         entry.in_sync = entry.service is service
         for check, result in zip(sent, results, strict=True):
-            check.in_sync = check.check is result
+            check.in_sync, check.in_catalog = check.check is result, result
 
     def _unsent_checks(self, entry: ServiceEntry) -> list[CheckEntry]:
         """Returns the service's unsent checks that fit into one request. The others are sent afterwards.
@@ -190,9 +197,50 @@ class CatalogWriter:
                 missing_permission(error, token, "the token it is registered with", needed),
             )
             self._postpone(error, entry)
+            await self._send_status(entry)
             return
         log.info("Synced check: check=%s", check.check_id)
-        entry.in_sync = entry.check is check
+        entry.in_sync, entry.in_catalog = entry.check is check, check
+
+    async def _send_status(self, entry: CheckEntry) -> None:
+        """Write a changed status with the agent's token, because the check's own was deleted or restricted.
+
+        The rest of the row stays as it is, so that a registration gains nothing from that token.
+        """
+        check, stored = entry.check, entry.in_catalog
+        if stored is None or stored.status == check.status or entry.deleted:
+            return
+        updated = msgspec.structs.replace(stored, status=check.status, output=check.output)
+        request = msgspec.structs.replace(
+            self._registration(self._tokens.agent), check=updated, skip_node_update=True
+        )
+        entry.in_sync = False  # until the servers have responded
+        try:
+            await self._caller(methods.CATALOG_REGISTER, request)
+        except ProconsulError as error:
+            if is_blocked(error):
+                await self._withdraw_if_dead(entry)
+            elif not is_refusal(error):  # a refusal means that the service is gone
+                raise
+        else:
+            entry.in_catalog = updated
+            log.info("Synced status with acl.tokens.agent: check=%s", check.check_id)
+        entry.in_sync = entry.check is check and not entry.deleted
+
+    async def _withdraw_if_dead(self, entry: CheckEntry) -> None:
+        """Remove the check's service from the catalog. Consul's servers allow the agent's token only that."""
+        service = self._state.service_entries().get(entry.check.service_id)
+        since, now = entry.critical_since, asyncio.get_running_loop().time()
+        if service is None or since is None or now - since < WITHDRAW_AFTER_S:
+            return
+        if await self._deregister(service, service_id=service.service.id):
+            for check in self._state.check_entries_of(service.service.id):
+                check.in_catalog = None
+            log.warning(
+                "Removed a critical service from the catalog, because ACLs block its status: service=%s"
+                " (register it again with a valid token)",
+                service.service.id,
+            )
 
     async def remove_service(self, entry: ServiceEntry) -> None:
         """Remove a deregistered service and its checks."""

@@ -53,6 +53,8 @@ def compare_checks(state: LocalState, remote: dict[str, HealthCheck]) -> None:
         if entry.deferred_until is not None:
             theirs = msgspec.structs.replace(check, output=entry.check.output)
         entry.in_sync = entry.check.is_same(theirs)
+        if check.service_id == entry.check.service_id:
+            entry.in_catalog = entry.check if entry.in_sync else check  # equal rows share memory
     for check_id, entry in list(entries.items()):
         if check_id not in remote:
             if entry.deleted and entry.in_sync:

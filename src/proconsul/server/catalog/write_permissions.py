@@ -10,6 +10,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from msgspec.structs import replace
+
 from proconsul.domain import catalog as c
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.gateways import gateway_denied, needs_existing_gateway
@@ -130,6 +132,11 @@ def authorize_register(request: c.RegisterRequest, authorizer: Authorizer, store
                 f"Node '{check.node}' for check '{check.check_id}' doesn't match register request "
                 f"node '{request.node}'"
             )
+        # Agents report results like this when a service's token is gone. `node:write` gains nothing by it,
+        # since it may delete the check or the service.
+        is_report = request.skip_node_update and request.service is None
+        if is_report and writer.may_write_node(check.node) and _changes_only_result(check, catalog):
+            continue
         writer.require_check_id(check.node, check.check_id, check.service_id)
         if not check.service_id:
             require(writer.may_write_node(check.node))
@@ -168,6 +175,16 @@ def _missing(unknown: str, node: str, authorizer: Authorizer) -> Exception:
     """Tells only callers who could register the ID that it does not exist."""
     may_know = authorizer.service_write_any() or authorizer.node_write(node)
     return RequestError(unknown) if may_know else PermissionDeniedError()
+
+
+def _changes_only_result(check: c.HealthCheck, catalog: CatalogQueries) -> bool:
+    """Returns True if the check exists, and at most its status and output change."""
+    stored = catalog.check(check.node, check.check_id)
+    # The state sets the last four itself.
+    ignored = ("status", "output", "service_name", "service_tags", "create_index", "modify_index")
+    return stored is not None and stored == replace(
+        check, **{name: getattr(stored, name) for name in ignored}
+    )
 
 
 def _changes_node(request: c.RegisterRequest, node: c.Node) -> bool:

@@ -16,6 +16,7 @@ from proconsul.agent.local_state import LocalStateError
 from proconsul.domain.catalog import CRITICAL, PASSING, WARNING
 from proconsul.net.http.client import ClientResponse
 from proconsul.runtime.scope import TaskScope
+from proconsul.testing import virtual_time
 
 Result = tuple[str, str, str]
 
@@ -208,3 +209,17 @@ def test_a_check_replaces_the_one_of_its_id() -> None:
         await test.scope.aclose()
 
     asyncio.run(run())
+
+
+def test_tolerated_failures_are_an_interval_apart(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Consul #10969."""
+    times = _scripted(monkeypatch, [True, False])
+
+    async def run() -> None:
+        test = _Runner()
+        test.runner.start(check_spec("c", tcp="a:1", interval_s=5, failures_before_critical=3))
+        await test.result(lambda result: result[1] == CRITICAL)
+        await test.scope.aclose()
+
+    virtual_time.run(run())
+    assert [round(at - times[0]) for at in times] == [0, 5, 10, 15]

@@ -15,7 +15,9 @@ from proconsul.agent.checks.probes import Probes
 from proconsul.config.load import load_config
 from proconsul.config.sockaddr import Interface
 from proconsul.domain.catalog import CRITICAL, PASSING, WARNING
+from proconsul.domain.definitions import DefinitionError
 from proconsul.domain.json_decode import decode_service_definition
+from proconsul.testing.ports import free_port
 
 Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
@@ -26,7 +28,8 @@ PONG = PING[:4] + b"\1" + PING[5:]
 
 def test_files_may_have_them() -> None:
     text = """service { name = "a" checks = [
-      { h2ping = "a:1", h2ping_use_tls = false, interval = "1s", failures_before_warning = 1 },
+      { h2ping = "a:1", h2ping_use_tls = false, interval = "1s",
+        failures_before_warning = 1, failures_before_critical = 2 },
       { udp = "a:2", interval = "1s" }, { tcp = "a:3", tcp_use_tls = true, interval = "1s" },
       { os_service = "x", interval = "1s" },
       { http = "https://a", tls_server_name = "b", interval = "1s" } ] }"""
@@ -95,7 +98,9 @@ def test_a_tcp_check_by_tls_is_critical_where_no_tls_is_spoken() -> None:
 
 
 @pytest.mark.parametrize("answers", [True, False])
-def test_udp_passes_when_something_answers(answers: bool) -> None:
+def test_udp_passes_when_something_listens(answers: bool) -> None:
+    """Consul #14885."""
+
     class Echo(asyncio.DatagramProtocol):
         def connection_made(self, transport: asyncio.BaseTransport) -> None:
             self.transport = transport
@@ -114,7 +119,12 @@ def test_udp_passes_when_something_answers(answers: bool) -> None:
         finally:
             transport.close()
 
-    assert asyncio.run(run()) == (PASSING if answers else CRITICAL)
+    assert asyncio.run(run()) == PASSING
+
+
+def test_udp_is_critical_when_the_port_is_closed() -> None:
+    spec = check_spec("c", udp=f"127.0.0.1:{free_port()}")
+    assert asyncio.run(Probes().probe(spec))[0] == CRITICAL
 
 
 def test_os_service_is_a_warning_here() -> None:
@@ -130,3 +140,9 @@ def test_failures_before_warning_come_before_critical() -> None:
     for status in (PASSING, *[CRITICAL] * 4):
         probing._report(status, "")
     assert shown == [PASSING, WARNING, WARNING, CRITICAL]
+
+
+def test_a_warning_cannot_come_after_critical() -> None:
+    """Consul #10969."""
+    with pytest.raises(DefinitionError, match="can't be higher"):
+        check_spec("c", tcp="x:1", interval_s=1, failures_before_warning=1).how.validate()

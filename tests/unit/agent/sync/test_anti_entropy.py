@@ -470,3 +470,43 @@ def test_either_token_deregisters_a_service_even_if_the_agent_may_not_list_it(
             await until(lambda: not catalog.services)
 
     virtual_time.run(run())
+
+
+def test_a_dead_service_is_withdrawn_if_no_token_may_write_its_status() -> None:
+    async def run() -> None:
+        agent, clock = _Agent(interval_s=60), asyncio.get_running_loop().time
+        agent.state.add_service(_service("web"), "deleted")
+        agent.state.add_check(_check("up", "web"), "deleted", now=0)
+        async with agent:
+            await agent.sync.settled()
+            agent.catalog.errors[methods.CATALOG_REGISTER] = RefusedError("ACL not found")
+            for status, for_s in ((c.CRITICAL, 20), (c.WARNING, 300), (c.PASSING, 300)):
+                agent.state.update_check("up", status, "", clock())
+                await asyncio.sleep(for_s)
+                assert "web" in agent.catalog.services
+            agent.state.update_check("up", c.CRITICAL, "", clock())
+            await asyncio.sleep(65)
+            assert not agent.catalog.services
+            agent.catalog.errors.clear()
+            await asyncio.sleep(120)
+            assert agent.catalog.checks["up"].status == c.CRITICAL
+
+    virtual_time.run(run())
+
+
+def test_after_a_restart_the_agents_token_writes_only_the_status_of_existing_checks() -> None:
+    async def run() -> None:
+        agent = _Agent()
+        agent.catalog.services["web"] = _service("web")
+        agent.catalog.checks["up"] = _check("up", "web")
+        agent.catalog.errors["web"] = RefusedError("ACL not found")
+        agent.state.add_service(_service("web", port=1), "deleted")
+        for name in ("up", "new"):
+            check = replace(_check(name, "web", c.CRITICAL), notes="changed")
+            agent.state.add_check(check, "deleted", now=0)
+        async with agent:
+            await agent.sync.settled()
+        assert agent.catalog.checks == {"up": _check("up", "web", c.CRITICAL)}
+        assert agent.catalog.services == {"web": _service("web")}
+
+    virtual_time.run(run())
