@@ -13,7 +13,7 @@ from scripts.references import markdown as md
 from proconsul.telemetry.metrics import _PROMETHEUS_FORBIDDEN
 
 FILE = "telemetry/reference/metrics.toml"
-_WITHOUT_METRICS = ("cli/envoy/settings.py", "cli/debug.py")
+_WITHOUT_METRICS = ("cli/envoy/settings.py", "cli/debug.py", "telemetry/log_outputs.py")
 """Their strings that begin with `consul.` are tags of Envoy and names of files."""
 _ASSEMBLED = {"consul.http.*.*"}
 

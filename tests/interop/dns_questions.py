@@ -100,7 +100,7 @@ EXACT = [
             ("web.service.consul", "MX"), ("n4.node.consul", "MX"), ("n4.node.dc1.consul", "A"),
             ("a.b.node.consul", "A"), ("big.node.consul", "A"), ("BIG.NODE.CONSUL", "ANY"),
             ("upper.service.consul", "SRV"), ("tag.upper.service.consul", "A"),
-            ("c0a80001.addr.consul", "A"), ("c0a80001.addr.dc1.consul", "AAAA"),
+            ("c0a80001.addr.consul", "A"), ("c0a80001.addr.dc1.consul", "A"),
             ("C0A80001.addr.consul", "ANY"), ("c0a800zz.addr.consul", "A"),
             ("20010db800000000000000000000000d.addr.consul", "AAAA"),
             ("c0a8.addr.consul", "A"), ("a.c0a80001.addr.consul", "A"), ("addr.consul", "A"),

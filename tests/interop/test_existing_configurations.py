@@ -54,7 +54,7 @@ def test_an_agent_starts_with(file: Path, etc: Path, tmp_path: Path) -> None:
         agent.stop(signal.SIGKILL)
     assert "Consul agent running!" in agent.log(), agent.log()
     if "log_file" in text:
-        (log,) = tmp_path.glob("consul-*.log")
+        (log,) = tmp_path.glob("consul.log")
         assert "[INFO]" in log.read_text()
 
 

@@ -52,7 +52,7 @@ class ServerCalls:
     ) -> None:
         self._datacenter, self._hold_s = config.identity.datacenter, config.rpc_hold_s
         self._router, self._pool, self._scope = router, pool, scope
-        self._metrics, self._limit = metrics, limit
+        self._metrics, self._limit, self._blocking = metrics, limit, config.blocking
         self._clock = asyncio.get_running_loop().time
         self._failures, self._rng = LogDeduplicator(), random.SystemRandom()
         self.leader = LeaderRoute(self._datacenter, router, pool)
@@ -118,7 +118,8 @@ class ServerCalls:
         first: tuple[ServerMeta, Finish] | None = None,
     ) -> bytes:
         """Returns the encoded response. `first` is an attempt that has been started already."""
-        deadline, blocks = deadline_of(request, began), getattr(request, "min_query_index", 0)
+        deadline = deadline_of(request, began, self._blocking)
+        blocks = getattr(request, "min_query_index", 0)
         for_leader = (
             method.route is Routing.LEADER
             and not (blocks or getattr(request, "allow_stale", False))

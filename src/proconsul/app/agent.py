@@ -167,8 +167,12 @@ class _Process:
             return ClientCore(client, build.tls_config(config), metrics, limit)
         # Clients do not load this, since it is most of the program and there are many of them.
         from proconsul.agent.server_core import ServerCore
+        from proconsul.app import last_seen
 
         settings = build.server_config(config, lambda: self._tokens.replication)
+        if (data_dir := settings.data_dir) is not None:
+            last_seen.refuse_stale_data(data_dir, config.server_rejoin_age_max_s)
+            _ = self._scope.supervise("last-seen", partial(last_seen.record_forever, data_dir))
         return ServerCore(replace(settings, identity=identity), metrics, limit, self._core_failed)
 
     def _core_failed(self, error: Exception) -> None:

@@ -83,6 +83,7 @@ async def dns_settings(config: AgentConfig) -> DnsSettings:
         alt_domain=dns.lower(dns.name_of(own.alt_domain)),
         recursors=tuple([await _recursor(text) for text in own.recursors]),
         recursor_timeout_s=own.recursor_timeout_s,
+        shuffles_recursors=own.recursor_strategy == "random",
         allow_stale=own.allow_stale,
         max_stale_ns=int(own.max_stale_s * 1e9),
         a_record_limit=own.a_record_limit,

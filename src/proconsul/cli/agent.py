@@ -51,6 +51,7 @@ def banner(config: AgentConfig, node_id: str) -> str:
         "Client Addr": f"[{' '.join(config.addresses.client)}] (HTTP: {ports.http},"
         f" HTTPS: {ports.https}, gRPC: {ports.grpc}, DNS: {ports.dns})",
         "Cluster Addr": f"{addresses.advertise} (LAN: {ports.serf_lan}, WAN: {ports.serf_wan})",
+        "ACL Enabled": _bool(config.acl.enabled),
         "Encrypt": f"Gossip: {_bool(config.encrypt.key is not None)}, TLS-Outgoing:"
         f" {_bool(outgoing)}, TLS-Incoming: {_bool(config.tls.verifies_incoming_rpc)},"
         f" Auto-Encrypt-TLS: {_bool(auto_encrypt.tls or auto_encrypt.allow_tls)}",

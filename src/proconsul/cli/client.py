@@ -116,7 +116,10 @@ def _env_bool(name: str, default: bool) -> bool:
 
 
 def _token(parsed: Parsed, from_environment: str) -> str:
-    path = parsed.given.get("token-file") or os.environ.get("CONSUL_HTTP_TOKEN_FILE", "")
+    """Flags come before the environment, and within each a file comes first."""
+    path = parsed.given.get("token-file")
+    if not path and not parsed.given.get("token"):
+        path = os.environ.get("CONSUL_HTTP_TOKEN_FILE")
     if path:
         try:
             with open(path, encoding="utf-8") as file:

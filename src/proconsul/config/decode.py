@@ -70,11 +70,17 @@ def _normalized(key: str, schema: Mapping[str, Any]) -> str:
 
 def _section(raw: Mapping[str, Any], schema: Mapping[str, Any], source: str, path: str) -> Tree:
     out: Tree = {}
+    errors: list[SettingError] = []
     for key, value in raw.items():
         name = _normalized(key, schema)
         if value is None or name not in schema:
             continue
-        out[name] = _value(value, schema[name], source, path + name)
+        try:
+            out[name] = _value(value, schema[name], source, path + name)
+        except SettingError as error:
+            errors.append(error)
+    if errors:
+        raise errors[0].with_others(errors[1:])
     return out
 
 

@@ -55,6 +55,7 @@ def default_source() -> ConfigSource:
         "retry_interval": 30.0,
         "retry_interval_wan": 30.0,
         "server": False,
+        "server_rejoin_age_max": 7 * 24 * 3600.0,
         "syslog_facility": defaults.SYSLOG_FACILITY,
         "tls_min_version": defaults.TLS_MIN_VERSION,
         "autopilot": {
@@ -82,6 +83,7 @@ def default_source() -> ConfigSource:
             "a_record_limit": 0,
             "udp_answer_limit": defaults.DNS_UDP_ANSWER_LIMIT,
             "max_stale": defaults.DNS_STALE_MAX_S,
+            "recursor_strategy": "sequential",
             "recursor_timeout": defaults.DNS_RECURSOR_TIMEOUT_S,
         },
         "http_config": {

@@ -20,3 +20,8 @@ class SettingError(ConfigError):
         where = " in ".join(part for part in (f"key {key!r}" if key else "", source) if part)
         text = f"{message} ({where})" if where else message
         super().__init__(f"{text}. {remedy}" if remedy else text)
+
+    def with_others(self, others: list[SettingError]) -> SettingError:
+        """Returns an error that also shows these, one on each further line."""
+        remedy = "\n".join([self.remedy, *map(str, others)])
+        return SettingError(self.message, key=self.key, source=self.source, remedy=remedy)

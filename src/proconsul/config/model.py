@@ -320,6 +320,7 @@ class Dns(Section, frozen=True):
     alt_domain: str
     recursors: tuple[str, ...]
     recursor_timeout_s: float
+    recursor_strategy: str
     allow_stale: bool
     max_stale_s: float
     a_record_limit: int
@@ -439,6 +440,7 @@ class AgentConfig(Section, frozen=True, kw_only=True):
     disable_coordinates: bool
     discovery_max_stale_s: float
     translate_wan_addrs: bool
+    server_rejoin_age_max_s: float
     disable_remote_exec: bool
     use_streaming_backend: bool
     enable_debug: bool

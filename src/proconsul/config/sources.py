@@ -126,6 +126,11 @@ def read_paths(paths: Iterable[str], format_: str, warnings: list[str]) -> list[
             if not kind:
                 if not file.exists():
                     raise _unreadable(file, FileNotFoundError(2, "no such file or directory"))
+                if file == path:
+                    raise SettingError(
+                        f"file {file} has unknown extension; must be .hcl or .json, or config format"
+                        " must be set"
+                    )
                 warnings.append(
                     f"skipping file {file}, extension must be .hcl or .json, or config format must"
                     " be set"

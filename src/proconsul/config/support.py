@@ -71,10 +71,8 @@ WITHOUT_EFFECT: dict[str, str] = {
     "performance.enable_xds_load_balancing": _OWN_AGENT,
     "federation_state_anti_entropy_sync_interval": "changes of gateways are published immediately",
     "xds": "proxies get every change at once",
-    "server_rejoin_age_max": "a server rejoins however long it was away",
     "advertise_reconnect_timeout": "servers forget this agent after their own reconnect_timeout",
     "limits.rpc_client_timeout": "calls to servers have time limits of their own",
-    "dns_config.recursor_strategy": "recursors are asked in the order of the list",
     "telemetry.disable_compat_1.9": _METRIC_NAMES,
     "telemetry.disable_compat_1.10": _METRIC_NAMES,
     "telemetry.disable_compat_1.11": _METRIC_NAMES,
@@ -139,7 +137,7 @@ def _value(merged: Merged, key: str) -> Any:
 
 
 def _is_enabled(value: Any) -> bool:
-    if value in ("default", "sequential"):  # these request the normal behaviour
+    if value == "default":  # this requests the normal behaviour
         return False
     if isinstance(value, Mapping):
         return value.get("enabled") is not False and any(

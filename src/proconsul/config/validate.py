@@ -157,6 +157,10 @@ class _Rules:
             f"Protocol version '{c.rpc_protocol}' not supported. Must be in range: [2, 3]",
             "Remove it",
         )  # fmt: skip
+        self.refuse(
+            c.server_rejoin_age_max_s < 6 * 3600, "server_rejoin_age_max",
+            "server_rejoin_age_max cannot be less than 6h", "Raise it",
+        )  # fmt: skip
         if not c.server or c.dev_mode:
             return
         remedy = "Use 3 or 5 servers"
@@ -352,6 +356,11 @@ class _Rules:
         )  # fmt: skip
 
     def dns(self) -> None:
+        key, strategy = "dns_config.recursor_strategy", self.c.dns.recursor_strategy
+        self.refuse(
+            strategy not in ("", "sequential", "random"), key,
+            f'{key}: invalid strategy: "{strategy}"', 'Use "sequential" or "random"',
+        )  # fmt: skip
         c = self.c
         words = f"service|connect|node|query|addr|{re.escape(c.datacenter)}"
         self.refuse(
@@ -412,4 +421,9 @@ def validate(
     rules.federation()
     rules.tls()
     rules.unique_addresses()
+    if not config.addresses.client:
+        rules.warn(
+            "client_addr is empty, client services (DNS, HTTP, HTTPS, GRPC) will not be listening for"
+            " connections"
+        )
     check_providers(config, merged)

@@ -13,12 +13,14 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from proconsul.domain import errors
 from proconsul.rpc import methods
+from proconsul.rpc.blocking import JITTER_FRACTION, BlockingLimits
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.leaderless import is_cut_off, servers_to_skip
 from proconsul.rpc.outages import SLOW_S, Outages
 from proconsul.rpc.outcome import error_for_caller, may_repeat
 from proconsul.rpc.table import Method
 from proconsul.runtime.clients import BusyError, client
+from proconsul.util import defaults
 from proconsul.util.errors import ProconsulError, RemoteError
 from proconsul.util.redact import HIDDEN, SECRET_CHARS_MIN
 from proconsul.util.throttle import LogDeduplicator
@@ -34,11 +36,13 @@ CROSS_DC_SERVERS_MAX = 3
 """How many servers of another datacenter one call may try."""
 
 
-def deadline_of(request: Any, now: float) -> float:
+def deadline_of(request: Any, now: float, limits: BlockingLimits) -> float:
     """Returns when a forwarded call that begins at `now` must have its response, on the same clock."""
     if getattr(request, "min_query_index", 0):
-        wait = request.max_query_time_ns / 1e9 or 300.0
-        return now + min(wait, 600.0) * (1 + 1 / 16) + CALL_S
+        # The server that answers probably has either our limits or the default ones.
+        wait_s = request.max_query_time_ns / 1e9 or max(limits.default_s, defaults.QUERY_S)
+        longest_s = max(limits.max_s, limits.default_s, defaults.QUERY_MAX_S)
+        return now + min(wait_s, longest_s) * (1 + 1 / JITTER_FRACTION) + CALL_S
     return now + CALL_S
 
 
@@ -65,8 +69,10 @@ class Peers(Protocol):
 class CrossDatacenter:
     """The calls of one server to other datacenters."""
 
-    def __init__(self, peers: Peers, metrics: Metrics) -> None:
-        self._peers, self._metrics = peers, metrics
+    def __init__(
+        self, peers: Peers, metrics: Metrics, limits: BlockingLimits | None = None
+    ) -> None:
+        self._peers, self._metrics, self._limits = peers, metrics, limits or BlockingLimits()
         self._failures = LogDeduplicator()
 
     async def send(self, method: Method, datacenter: str, request: Any, body: bytes) -> bytes:
@@ -80,7 +86,7 @@ class CrossDatacenter:
         self._metrics.incr("consul.rpc.cross-dc", 1, (("datacenter", datacenter),))
         loop = asyncio.get_running_loop()
         started = loop.time()
-        deadline = deadline_of(request, started)
+        deadline = deadline_of(request, started, self._limits)
         blocks = bool(getattr(request, "min_query_index", 0))
         # If we give up on a write, nobody knows whether it happened. A client's blocking query may outlast
         # a short outage. Our own replication loops ask again as soon as the datacenter answers.

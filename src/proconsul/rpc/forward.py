@@ -25,6 +25,7 @@ from proconsul.domain.acl.authorizer import EVERYTHING, NOBODY, Authorizer
 from proconsul.domain.base import encode
 from proconsul.rpc import methods
 from proconsul.rpc.admission import Admission, Respond, decode_response
+from proconsul.rpc.blocking import BlockingLimits
 from proconsul.rpc.cross_dc import CrossDatacenter, Peers, deadline_of
 from proconsul.rpc.dependencies import Dependencies, current
 from proconsul.rpc.dialer import Destination
@@ -148,6 +149,7 @@ class ForwardConfig(Struct, frozen=True):
     """True if ACLs are enabled."""
     conns_per_client: int = defaults.RPC_CONNS_PER_CLIENT_MAX
     """`limits.rpc_max_conns_per_client`, which other servers probably have, too. 0 or less is no limit."""
+    blocking: BlockingLimits = BlockingLimits()
 
     @property
     def queries_max(self) -> int:
@@ -183,7 +185,7 @@ class Forwarder:
         self._config, self._server, self._table = config, server, table
         self.primary_datacenter = config.primary_datacenter
         self._metrics, self._rng = metrics, rng
-        self._cross_dc = CrossDatacenter(server, metrics)
+        self._cross_dc = CrossDatacenter(server, metrics, config.blocking)
         self._encoder = Encoder(CACHE_S)
         self._batcher = ReadBatcher()
         self._forwarded_queries = ByteBudget[Hashable](config.queries_max)
@@ -449,7 +451,12 @@ class Forwarder:
                     if is_conditional:
                         self._note_call(method, request)
                     return await self._serve(endpoint, request, source)
-                leader = partial(self._to_leader, loop, method, deadline_of(request, began))
+                leader = partial(
+                    self._to_leader,
+                    loop,
+                    method,
+                    deadline_of(request, began, self._config.blocking),
+                )
                 response = await self._forward(
                     method, request, body or encode(request), leader, source
                 )
@@ -458,7 +465,9 @@ class Forwarder:
                 if not give_up or now - began >= hold_s:
                     give_up = now + hold_s  # a query may have waited at the leader for minutes
                 again = may_repeat(method, error) and not self._server.is_leaving
-                if not again or now >= min(give_up, deadline_of(request, began)):
+                if not again or now >= min(
+                    give_up, deadline_of(request, began, self._config.blocking)
+                ):
                     # No variable may keep the error: the cycle with this frame would keep the request.
                     if error_for_caller(method, error) is error:
                         raise

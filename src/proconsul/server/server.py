@@ -171,6 +171,7 @@ class Server:
                 config.rpc_hold_s,
                 config.acl.enabled,
                 config.rpc_max_conns_per_client,
+                self.context.blocking_limits,
             ),
             self.routes,
             EndpointTable(

@@ -49,29 +49,25 @@ class RotatingFile:
         age_s_max: float,
         archives_max: int,
         mode: int | None = None,
-        is_stamped: bool = False,
     ) -> None:
-        """A limit of 0 is none, and `archives_max` -1 keeps no old file. `mode` overrides the umask.
-
-        With `is_stamped`, the current file has a timestamp in its name, too.
-        """
-        self._path = self._current = path
+        """A limit of 0 is none, and `archives_max` -1 keeps no old file. `mode` overrides the umask."""
+        self._path, self._suffix = path, path.suffix or ".log"
         self._bytes_max, self._age_s_max, self._archives_max = bytes_max, age_s_max, archives_max
-        self._mode, self._is_stamped = mode, is_stamped
+        self._mode = mode
         self._fd, self._size, self._since = -1, 0, 0.0
         self.is_regular = False
 
     def _stamped(self) -> Path:
-        return self._path.with_stem(f"{self._path.stem}-{time.time_ns()}")
+        return self._path.with_name(f"{self._path.stem}-{time.time_ns()}{self._suffix}")
 
     def open(self) -> None:
         """Opens the current file for appending. If that fails, the previous one stays open."""
-        path = self._stamped() if self._is_stamped else self._path
+        path = self._path
         stream = _STREAMS.get(str(path))
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT
         fd = os.dup(stream) if stream else os.open(path, flags, self._mode or 0o640)
         self.close()
-        self._fd, self._current, status = fd, path, os.fstat(fd)
+        self._fd, status = fd, os.fstat(fd)
         self._size, self._since = status.st_size, time.monotonic()
         self.is_regular = not stream and stat.S_ISREG(status.st_mode)
         if self.is_regular and self._mode and self._mode != stat.S_IMODE(status.st_mode):
@@ -88,7 +84,7 @@ class RotatingFile:
         if self._fd < 0 or not self.is_regular:
             return self._fd >= 0
         try:
-            status = self._current.stat()
+            status = self._path.stat()
         except FileNotFoundError:
             return False
         return os.path.samestat(status, os.fstat(self._fd)) and status.st_size >= self._size
@@ -120,7 +116,7 @@ class RotatingFile:
             os.fsync(self._fd)
 
     def _rotate(self) -> None:
-        if not self._is_stamped and self._path.exists():
+        if self._path.exists():
             self._path.rename(self._stamped())
         self.open()
         if self._archives_max:
@@ -129,8 +125,8 @@ class RotatingFile:
 
     def _archives(self) -> list[Path]:
         """Returns the earlier files, the newest first."""
-        name = re.compile(rf"{re.escape(self._path.stem)}-(\d{{19}}){re.escape(self._path.suffix)}")
-        paths = (path for path in self._path.parent.iterdir() if path != self._current)
+        name = re.compile(rf"{re.escape(self._path.stem)}-(\d{{19}}){re.escape(self._suffix)}")
+        paths = self._path.parent.iterdir()
         return sorted((path for path in paths if name.fullmatch(path.name)), reverse=True)
 
     def close(self) -> None:
@@ -141,24 +137,17 @@ class RotatingFile:
 
 
 class LogFile(logging.Handler):
-    """The agent's log in a `RotatingFile`.
-
-    A path with an extension names the current file, as in current versions of Consul. A directory, or a name
-    without an extension, is the beginning of every name: `consul-TIMESTAMP.log` or `NAME-TIMESTAMP.log`, as
-    in Consul 1.8.
-    """
+    """The agent's log in a `RotatingFile`. A path that ends with a slash gets the name `consul.log`."""
 
     def __init__(self, path: str, *, bytes_max: int, age_s_max: float, archives_max: int) -> None:
         """Raises `ConfigError`."""
         super().__init__()
         directory, name = os.path.split(path)
-        stem, extension = os.path.splitext(name or "consul")
         self._file = RotatingFile(
-            Path(directory, stem + (extension or ".log")),
+            Path(directory, name or "consul.log"),
             bytes_max=bytes_max,
             age_s_max=age_s_max,
             archives_max=archives_max,
-            is_stamped=not extension,
         )
         try:
             self._file.open()

@@ -19,3 +19,9 @@ def test_the_banner_says_whether_clients_get_their_certificates_from_servers(
 ) -> None:
     config = replace(load_config(["-dev"]).config, auto_encrypt=settings)
     assert banner(config, "id").endswith(f"Auto-Encrypt-TLS: {shown}")
+
+
+def test_the_banner_says_whether_acls_are_on() -> None:
+    """Consul #17086."""
+    config = load_config(["-dev", "-hcl=acl { enabled = true }"]).config
+    assert "ACL Enabled: true\n" in banner(config, "id")

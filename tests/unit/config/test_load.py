@@ -360,3 +360,29 @@ def test_what_is_not_supported_is_refused_with_a_remedy(text: str, key: str) -> 
         hcl(text)
     assert caught.value.key == key
     assert caught.value.remedy
+
+
+def test_a_named_file_without_a_known_extension_is_not_skipped(tmp_path: Path) -> None:
+    """Consul #15107."""
+    (tmp_path / "acl.conf").write_text("acl { enabled = true }")
+    with pytest.raises(SettingError, match="unknown extension"):
+        hcl("", f"-config-file={tmp_path}/acl.conf")
+
+
+def test_all_malformed_values_of_a_file_are_reported_together() -> None:
+    """Consul #11918."""
+    with pytest.raises(SettingError, match=r"retry_interval.*\n.*node_ttl.*\n.*max_stale"):
+        hcl('retry_interval = "x" dns_config { node_ttl = "y" max_stale = 1 }')
+
+
+def test_an_empty_client_address_causes_a_warning() -> None:
+    """Consul #11461."""
+    assert "client_addr is empty" in hcl('client_addr = ""').warnings[0]
+
+
+@pytest.mark.parametrize(
+    "text", ['dns_config { recursor_strategy = "x" }', 'server_rejoin_age_max = "1h"']
+)
+def test_later_settings_are_validated(text: str) -> None:
+    with pytest.raises(SettingError, match=text.split(maxsplit=1)[0]):
+        hcl(text)

@@ -8,7 +8,9 @@ import pytest
 from scheduling import one_step_at_a_time
 
 from proconsul.domain.kv import DirEntry
+from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc.blocking import AHEAD_S, BlockingLimits, block, wait_s
+from proconsul.rpc.cross_dc import CALL_S, deadline_of
 from proconsul.state import kv
 from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult
@@ -184,3 +186,10 @@ def test_an_index_from_before_a_restore_waits_only_until_the_server_has_a_leader
         assert clock() == pytest.approx(max(leader_at_s, AHEAD_S), abs=0.1)
 
     virtual_time.run(run())
+
+
+@pytest.mark.parametrize(("asked_s", "longest_s"), [(0, 1700), (16, 17), (9000, 3400)])
+def test_a_forwarded_query_may_wait_as_long_as_configured(asked_s: int, longest_s: int) -> None:
+    """Consul #10299, #15541."""
+    request = DCSpecificRequest(min_query_index=1, max_query_time_ns=asked_s * 10**9)
+    assert deadline_of(request, 0, BlockingLimits(1600, 3200)) == longest_s + CALL_S

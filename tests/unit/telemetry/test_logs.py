@@ -92,8 +92,8 @@ def _files(directory: Path) -> list[str]:
 @pytest.mark.parametrize(
     ("log_file", "first", "rotated"),
     [
-        ("", ["consul-N.log"], ["consul-N.log", "consul-N.log"]),
-        ("a", ["a-N.log"], ["a-N.log", "a-N.log"]),
+        ("", ["consul.log"], ["consul-N.log", "consul.log"]),  # Consul #18617
+        ("a", ["a"], ["a", "a-N.log"]),
         ("a.log", ["a.log"], ["a-N.log", "a.log"]),
         ("a.b.txt", ["a.b.txt"], ["a.b-N.txt", "a.b.txt"]),
     ],

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 
 from proconsul.interfaces.dns.lookups import MustWait
-from proconsul.interfaces.dns.settings import DnsSettings, Exchange
+from proconsul.interfaces.dns.settings import DnsSettings, Exchange, Recursor
 from proconsul.util.address import host_port
 from proconsul.util.clock import Rng
 from proconsul.util.errors import WireError
@@ -21,7 +21,7 @@ _ANSWERS = frozenset({dns.NOERROR, dns.NXDOMAIN})
 
 
 class Recursion:
-    """Asks the recursors in their order, and waits `recursor_timeout` for each."""
+    """Asks the recursors one after the other, and waits `recursor_timeout` for each."""
 
     def __init__(self, settings: DnsSettings, exchange: Exchange, rng: Rng) -> None:
         self._settings, self._exchange, self._rng = settings, exchange, rng
@@ -31,12 +31,18 @@ class Recursion:
         """True if there is a recursor."""
         return bool(self._settings.recursors)
 
+    def _in_order(self) -> list[Recursor]:
+        recursors = list(self._settings.recursors)
+        if self._settings.shuffles_recursors:
+            return self._rng.sample(recursors, len(recursors))
+        return recursors
+
     async def forward(self, request: bytes, question: dns.Question, *, tcp: bool) -> bytes | None:
         """Returns the first usable answer of a recursor, or None.
 
         The question gets a new random id, because an attacker may know the client's.
         """
-        for recursor in self._settings.recursors:
+        for recursor in self._in_order():
             answer = await self._exchange_with(request, question, recursor, tcp=tcp)
             if answer is None:
                 continue
@@ -56,7 +62,7 @@ class Recursion:
             raise MustWait
         question = dns.Question(name, dns.A)
         request = dns.encode(0, dns.RD, question)
-        for recursor in self._settings.recursors:
+        for recursor in self._in_order():
             answer = await self._exchange_with(request, question, recursor, tcp=False)
             if answer is not None and answer[3] & dns.RCODE_MASK in _ANSWERS:
                 return dns.decode(answer, _RECORDS_MAX).answer

@@ -142,7 +142,9 @@ class ZoneResolver:
                 if address:
                     rtype = dns.A if len(address) == 4 else dns.AAAA
                     owner = labels + self.settings.domain
-                    reply.answer.append(Record(owner, rtype, self.settings.node_ttl, (address,)))
+                    is_asked = request.question.qtype in (rtype, dns.ANY)
+                    section = reply.answer if is_asked else reply.additional
+                    section.append(Record(owner, rtype, self.settings.node_ttl, (address,)))
             case None:
                 log.debug("QName invalid: qname=%s", dns.text_of(labels))
                 self._nothing(reply, dns.NXDOMAIN)

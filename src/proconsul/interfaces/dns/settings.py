@@ -28,6 +28,7 @@ class DnsSettings:
     """Empty if there is none."""
     recursors: tuple[Recursor, ...] = ()
     recursor_timeout_s: float = defaults.DNS_RECURSOR_TIMEOUT_S
+    shuffles_recursors: bool = False
     allow_stale: bool = True
     max_stale_ns: int = int(defaults.DNS_STALE_MAX_S) * 10**9
     a_record_limit: int = 0

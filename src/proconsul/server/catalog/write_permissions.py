@@ -135,7 +135,7 @@ def authorize_register(request: c.RegisterRequest, authorizer: Authorizer, store
         # Agents report results like this when a service's token is gone. `node:write` gains nothing by it,
         # since it may delete the check or the service.
         is_report = request.skip_node_update and request.service is None
-        if is_report and writer.may_write_node(check.node) and _changes_only_result(check, catalog):
+        if is_report and writer.may_write_node(check.node) and _changes_only_result(check, store):
             continue
         writer.require_check_id(check.node, check.check_id, check.service_id)
         if not check.service_id:
@@ -177,9 +177,9 @@ def _missing(unknown: str, node: str, authorizer: Authorizer) -> Exception:
     return RequestError(unknown) if may_know else PermissionDeniedError()
 
 
-def _changes_only_result(check: c.HealthCheck, catalog: CatalogQueries) -> bool:
+def _changes_only_result(check: c.HealthCheck, store: Store) -> bool:
     """Returns True if the check exists, and at most its status and output change."""
-    stored = catalog.check(check.node, check.check_id)
+    stored = store.catalog.check(check.node, check.check_id)
     # The state sets the last four itself.
     ignored = ("status", "output", "service_name", "service_tags", "create_index", "modify_index")
     return stored is not None and stored == replace(

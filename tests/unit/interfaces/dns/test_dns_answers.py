@@ -614,3 +614,29 @@ def test_an_unknown_address_does_not_exist_without_recursors() -> None:
     assert ask("9.9.9.9.in-addr.arpa", "PTR").header.rcode == NXDOMAIN
     assert ask("9." * 32 + "ip6.arpa", "PTR").header.rcode == NXDOMAIN
     assert ask("10.in-addr.arpa", "PTR").header.rcode != NXDOMAIN, "there may be names below it"
+
+
+@pytest.mark.parametrize(
+    ("label", "kind", "answers"),
+    [("0a000001", "A", 1), ("0a000001", "AAAA", 0), ("0a000001", "SRV", 0), ("20" * 16, "A", 0)],
+)
+def test_an_address_name_answers_only_for_its_own_type(label: str, kind: str, answers: int) -> None:
+    """Consul #10401."""
+    ask = DnsHarness(FakeAgent())
+    for _ in range(2):
+        reply = ask(f"{label}.addr.dc1.consul", kind)
+        assert (reply.header.rcode, len(reply.rr), len(reply.ar)) == (0, answers, 1 - answers)
+
+
+def test_recursors_can_be_asked_in_random_order() -> None:
+    """Consul #10611."""
+    servers, asked = (("192.0.2.1", 53), ("192.0.2.2", 53)), set[Any]()
+
+    async def exchange(data: bytes, server: Any, *_: object) -> bytes:
+        asked.add(server)
+        return bytes(dnslib.DNSRecord.parse(data).reply().pack())
+
+    ask = DnsHarness(FakeAgent(), exchange, recursors=servers, shuffles_recursors=True)
+    for _ in range(20):
+        ask("www.example.com")
+    assert asked == set(servers)

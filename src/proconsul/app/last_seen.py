@@ -1,0 +1,50 @@
+"""Keeps a server from returning with very old data (`server_rejoin_age_max`).
+
+Such a server may have been replaced, and would spread members and addresses that now belong to others. The
+record lies beside Raft's log and goes with it. Consul's `server_metadata.json` describes only Consul's log.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from pathlib import Path
+
+from proconsul.cluster import tls_files
+from proconsul.server.takeover import pending_digest, raft_directory
+from proconsul.util.errors import ConfigError
+from proconsul.util.goduration import format_duration
+
+log = logging.getLogger("proconsul.agent")
+
+RECORD_S = 3600.0
+_FILE = "last-seen"
+
+
+def refuse_stale_data(data_dir: Path, age_s_max: float) -> None:
+    """Raises `ConfigError`, unless the operator is recovering the quorum or replacing Consul. Blocks."""
+    path = raft_directory(data_dir) / _FILE
+    try:
+        age_s = time.time() - int(path.read_bytes())
+    except (OSError, ValueError):
+        return
+    if age_s > age_s_max and not (
+        path.with_name("peers.json").exists() or pending_digest(data_dir)
+    ):
+        raise ConfigError(
+            "refusing to rejoin cluster because server has been offline for more than the configured"
+            f" server_rejoin_age_max ({format_duration(age_s_max)}). If it still belongs to this cluster,"
+            f" delete {path} and start it again"
+        )
+
+
+async def record_forever(data_dir: Path) -> None:
+    """Notes every hour that this server runs."""
+    path = raft_directory(data_dir) / _FILE
+    while True:
+        try:
+            await asyncio.to_thread(tls_files.write, path, str(int(time.time())))
+        except OSError as error:
+            log.warning("cannot write %s: %s", path, error)
+        await asyncio.sleep(RECORD_S)

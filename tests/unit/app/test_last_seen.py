@@ -1,0 +1,32 @@
+"""`server_rejoin_age_max`."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from proconsul.app.last_seen import record_forever, refuse_stale_data
+from proconsul.runtime.scope import TaskScope
+from proconsul.testing.waiting import until
+from proconsul.util.errors import ConfigError
+
+
+def test_a_server_that_was_down_too_long_starts_only_for_a_recovery(tmp_path: Path) -> None:
+    """Consul #17171."""
+    record = tmp_path / "raft/last-seen"
+
+    async def run() -> None:
+        async with TaskScope("test") as scope:
+            _ = scope.spawn("record", record_forever(tmp_path))
+            await until(record.exists)
+
+    refuse_stale_data(tmp_path, 3600)
+    asyncio.run(run())
+    refuse_stale_data(tmp_path, 3600)
+    record.write_text(str(int(record.read_text()) - 3601))
+    with pytest.raises(ConfigError, match=r"server_rejoin_age_max \(1h0m0s\).*last-seen"):
+        refuse_stale_data(tmp_path, 3600)
+    (tmp_path / "raft/peers.json").touch()
+    refuse_stale_data(tmp_path, 3600)
