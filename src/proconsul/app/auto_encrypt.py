@@ -39,7 +39,7 @@ class ServerFinder:
         if any("provider=" in entry for entry in entries):
             entries = await self._resolver().join_addresses(entries)
         found: list[Address] = []
-        for entry in (*join.start_join, *entries):
+        for entry in entries:
             try:
                 addresses = await lookup_host(_host(entry))
             except DnsError as error:

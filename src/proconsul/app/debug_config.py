@@ -164,7 +164,7 @@ def _urls(addresses: Iterable[ListenAddress]) -> list[str]:
 
 def _join(pool: str, join: JoinSection) -> dict[str, Any]:
     return {
-        f"StartJoinAddrs{pool}": list(join.start_join),
+        f"StartJoinAddrs{pool}": [],
         f"RetryJoin{pool}": _describe(join.retry_join),
         f"RetryJoinInterval{pool}": duration(join.retry_interval_s),
         f"RetryJoinMaxAttempts{pool}": join.retry_max,
@@ -246,7 +246,7 @@ def _servers(config: AgentConfig) -> dict[str, Any]:
             leader_lease_timeout_s="ConsulRaftLeaderLeaseTimeout",
             pre_vote="",
         ),
-        "ConnectEnabled": bool(connect.enabled),
+        "ConnectEnabled": connect.enabled,
         "ConnectMeshGatewayWANFederationEnabled": connect.enable_mesh_gateway_wan_federation,
         "ConnectCAProvider": connect.ca_provider,
         "ConnectCAConfig": without_secrets(connect.ca_config),

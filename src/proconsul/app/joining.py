@@ -12,7 +12,6 @@ from proconsul.config.model import AgentConfig, JoinSection
 from proconsul.gossip.core.serf import MemberStatus
 from proconsul.gossip.pool import GossipPool
 from proconsul.runtime.scope import TaskScope
-from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.agent")
 
@@ -23,7 +22,7 @@ class Joining:
     def __init__(self, config: AgentConfig, scope: TaskScope, fail: Callable[[str], None]) -> None:
         self._config, self._scope, self._fail = config, scope, fail
         self._resolver: Resolver | None = None
-        self.has_tried = not (config.join_lan.start_join or config.join_lan.retry_join)
+        self.has_tried = not config.join_lan.retry_join
         """False until the first attempt to join the LAN pool has ended, if there is anybody to join."""
         self.joined = asyncio.Event()
         """Is set when the LAN pool has been joined, or there is nobody to join."""
@@ -71,13 +70,6 @@ class Joining:
         on_retry: Callable[[], None] = lambda: None,
     ) -> bool:
         """Returns False if it was given up, which ends the agent."""
-        try:
-            if join.start_join:
-                count = await pool.join(join.start_join)
-                log.info("(%s) joined: number_of_nodes=%d", name, count)
-        except ProconsulError as error:
-            self._fail(f"failed to join {name}: {error}")
-            return False
         if not join.retry_join:
             return True
         try:

@@ -71,9 +71,7 @@ def received_token(data_dir: str) -> str:
 
 def implied_sources(merged: Merged) -> list[ConfigSource]:
     """Returns the sources that rank between the defaults and the operator's own settings."""
-    if merged.get(_SERVER):
-        return [ConfigSource(_SERVER, {"connect": {"enabled": True}})]
-    if not merged.get(_CLIENT):
+    if merged.get(_SERVER) or not merged.get(_CLIENT):
         return []
     names = {key: merged.get(f"auto_config.{key}s", []) for key in ("dns_san", "ip_san")}
     certificate = ConfigSource(_CLIENT, {"auto_encrypt": {"tls": True, **names}})

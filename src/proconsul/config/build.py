@@ -228,8 +228,8 @@ class Builder:
         pool = "wan" if suffix else "lan"
         cidrs = f"serf_{pool}_allowed_cidrs"
         return model.JoinSection(
-            start_join=addresses.expand_strings(f"start_join{suffix}"),
-            retry_join=addresses.expand_strings(f"retry_join{suffix}"),
+            retry_join=addresses.expand_strings(f"retry_join{suffix}")
+            + addresses.expand_strings(f"start_join{suffix}"),
             retry_interval_s=get(f"retry_interval{suffix}"),
             retry_max=max(get(f"retry_max{suffix}", 0), 0),
             reconnect_timeout_s=get(f"reconnect_timeout{suffix}", 0.0),
@@ -314,11 +314,10 @@ class Builder:
     def _connect(self) -> model.Connect:
         tree: Tree = self._m.get("connect", {})
         allow_tls = self._m.get("auto_encrypt", {}).get("allow_tls", False)
-        default = tree.get("enable_mesh_gateway_wan_federation") or None
         return section(
             model.Connect,
             tree.get,
-            enabled=allow_tls or tree.get("enabled", default),
+            enabled=allow_tls or tree["enabled"],
             ca_config={
                 k if k[:1].isupper() else _CA_KEYS.get(k) or go_name(k): v
                 for k, v in tree.get("ca_config", {}).items()

@@ -35,6 +35,7 @@ def default_source() -> ConfigSource:
         "check_output_max_size": defaults.CHECK_OUTPUT_MAX,
         "check_update_interval": defaults.CHECK_UPDATE_INTERVAL_S,
         "client_addr": "127.0.0.1",
+        "connect": {"enabled": True},
         "datacenter": "dc1",
         "default_query_time": defaults.QUERY_S,
         "disable_remote_exec": True,
@@ -145,7 +146,6 @@ def dev_source() -> ConfigSource:
         "server": True,
         "gossip_lan": dict(gossip),
         "gossip_wan": dict(gossip),
-        "connect": {"enabled": True},
         "performance": {"raft_multiplier": 1},
         "ports": {"grpc": defaults.GRPC_PORT},
     }

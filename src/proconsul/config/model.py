@@ -171,8 +171,7 @@ class Connect(Section, frozen=True):
     """`connect`: the service mesh and its certificate authority."""
 
     hidden: ClassVar = frozenset(["ca_config"])
-    enabled: bool | None
-    """None if it is neither set nor implied by another setting."""
+    enabled: bool
     enable_mesh_gateway_wan_federation: bool
     ca_provider: str
     ca_config: Mapping[str, Any]
@@ -182,7 +181,6 @@ class Connect(Section, frozen=True):
 class JoinSection(Section, frozen=True):
     """How the agent finds the members of a pool. There is one for the LAN and one for the WAN."""
 
-    start_join: tuple[str, ...]
     retry_join: tuple[str, ...]
     """Addresses, host names, or `provider=...` strings of go-discover."""
     retry_interval_s: float

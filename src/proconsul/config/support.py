@@ -95,6 +95,8 @@ DEPRECATED: dict[str, str] = {
     "acl_master_token": "acl.tokens.master",
     "acl_replication_token": "acl.tokens.replication",
     "acl_token": "acl.tokens.default",
+    "start_join": "retry_join",
+    "start_join_wan": "retry_join_wan",
     "acl_ttl": "acl.token_ttl",
     "acl_enable_key_list_policy": "acl.enable_key_list_policy",
     "enable_acl_replication": "acl.enable_token_replication",

@@ -197,7 +197,7 @@ class _Rules:
             ("/" in c.node_name, "node_name",
              f"'{_FEDERATION} = true' requires that 'node_name' not contain '/' characters",
              "Rename the node"),
-            (bool(c.join_wan.start_join), "start_join_wan",
+            (bool(self._m.get("start_join_wan")), "start_join_wan",
              f"'start_join_wan' is incompatible with '{_FEDERATION} = true'",
              "Remove it; in a secondary datacenter set primary_gateways"),
             (bool(c.join_wan.retry_join), "retry_join_wan",

@@ -55,8 +55,7 @@ class ServerConfig(Section, frozen=True):
     reconcile_s: float = 60.0
     coordinate_update_s: float = defaults.COORDINATE_UPDATE_S
     autopilot: AutopilotConfig = DEFAULT_AUTOPILOT
-    connect_enabled: bool | None = False
-    """None if `connect.enabled` is not set. Then `has_mesh` decides by the replicated state."""
+    connect_enabled: bool = False
     ca_provider: str = "consul"
     ca_config: Mapping[str, Any] = field(default_factory=dict)
     """`connect.ca_config`: the first settings of a new mesh CA."""

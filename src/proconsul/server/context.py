@@ -253,13 +253,3 @@ class ServerContext:
         if isinstance(result, StateError):
             raise result
         return result
-
-
-def has_mesh(context: ServerContext) -> bool:
-    """Returns `connect.enabled` or, if that is not set, whether the datacenter has a mesh CA.
-
-    Consul's default became true in 1.14. The state shows which default the replaced servers had.
-    """
-    if context.config.connect_enabled is None:
-        return context.store.connect.active_root().value is not None
-    return context.config.connect_enabled

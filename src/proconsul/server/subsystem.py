@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TypeAlias
 
 from msgspec import Struct, field
-from typing_extensions import override
 
 from proconsul.federation.replicator import Replicator
 from proconsul.rpc.table import Endpoint
@@ -31,31 +30,13 @@ class Subsystem(Struct, frozen=True):
     """Further leader routines, while this datacenter is the primary."""
     secondary_routines: Mapping[str, Work] = field(default_factory=dict)
     """Further leader routines, while it is a secondary."""
-    is_enabled: Callable[[], bool] = lambda: True
-    """If it returns False, a new leader starts none of the routines, and reports omit the replicators."""
 
     def routines(self, *, is_primary: bool) -> dict[str, Work]:
         """Returns all routines of a leader. After a promotion, it runs `prepare` and starts them again."""
         of_role = self.primary_routines if is_primary else self.secondary_routines
-        return {**self.leader_routines, **of_role} if self.is_enabled() else {}
+        return {**self.leader_routines, **of_role}
 
 
-class EnabledReplicators(Mapping[str, Replicator]):
-    """A live view of the replicators of the enabled subsystems, by kind."""
-
-    def __init__(self, subsystems: Sequence[Subsystem]) -> None:
-        self._owners = {kind: owner for owner in subsystems for kind in owner.replicators}
-
-    @override
-    def __getitem__(self, kind: str) -> Replicator:
-        if not self._owners[kind].is_enabled():
-            raise KeyError(kind)
-        return self._owners[kind].replicators[kind]
-
-    @override
-    def __iter__(self) -> Iterator[str]:
-        return (kind for kind, owner in self._owners.items() if owner.is_enabled())
-
-    @override
-    def __len__(self) -> int:
-        return sum(1 for _ in self)
+def replicators_of(subsystems: Sequence[Subsystem]) -> dict[str, Replicator]:
+    """Returns the replicators of all these subsystems, by kind."""
+    return {kind: loop for owner in subsystems for kind, loop in owner.replicators.items()}

@@ -35,7 +35,7 @@ from proconsul.server.replication.endpoints import replication
 from proconsul.server.reports.endpoints import ReportRelay, reports
 from proconsul.server.sessions.endpoints import sessions
 from proconsul.server.streaming.endpoints import streaming
-from proconsul.server.subsystem import EnabledReplicators, Subsystem
+from proconsul.server.subsystem import Subsystem, replicators_of
 
 if TYPE_CHECKING:
     from proconsul.server.server import Server
@@ -68,7 +68,7 @@ def subsystems(server: Server) -> list[Subsystem]:
         prepared_queries(context, server.acl, datacenters),
         federation_states(context, server.federation_port),
     ]
-    replicators = EnabledReplicators(found)
+    replicators = replicators_of(found)
     relay, port = ReportRelay(context, network.router, server.routes), server.federation_port
     planner = Planner(context, network.gossip, server.routes, server.role_exchange, replicators)
     promotions = Promotions(

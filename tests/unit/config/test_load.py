@@ -220,8 +220,9 @@ def test_federation_refuses(text: str, message: str) -> None:
         hcl(f"{FEDERATION} {text}")
 
 
-def test_an_unset_connect_enabled_is_not_false() -> None:
-    assert hcl("server = true").config.connect.enabled is None
+def test_the_mesh_is_on_by_default() -> None:
+    """Consul #15302."""
+    assert hcl("server = true").config.connect.enabled is True
     assert hcl("server = true connect { enabled = false }").config.connect.enabled is False
 
 
@@ -386,3 +387,10 @@ def test_an_empty_client_address_causes_a_warning() -> None:
 def test_later_settings_are_validated(text: str) -> None:
     with pytest.raises(SettingError, match=text.split(maxsplit=1)[0]):
         hcl(text)
+
+
+def test_join_is_another_name_for_retry_join() -> None:
+    """Consul #15598."""
+    config, warnings = hcl('server = true retry_join = ["a"] start_join_wan = ["c"]', "-join=b")
+    assert (config.join_lan.retry_join, config.join_wan.retry_join) == (("a", "b"), ("c",))
+    assert "The 'start_join' field is deprecated. Use the 'retry_join' field instead." in warnings

@@ -6,14 +6,10 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 from server_support import running, server_config
 
-from proconsul.domain.options import DCSpecificRequest
-from proconsul.rpc import methods
 from proconsul.server import takeover
 from proconsul.server.server import Server
-from proconsul.server.subsystem import EnabledReplicators
 from proconsul.telemetry.metrics import Metrics
 from proconsul.testing.waiting import until
 from proconsul.util.errors import ConfigError
@@ -60,22 +56,3 @@ def test_the_state_comes_from_the_leader_whenever_consul_has_run(tmp_path: Path)
     assert takeover.pending_digest(_of_consul(tmp_path, content="longer log"))
     with pytest.raises(ConfigError, match=r"move it to .*raft-proconsul"):
         takeover.pending_digest(_of_consul(tmp_path, "peers.json"))
-
-
-@pytest.mark.parametrize("had_mesh", [True, False])
-def test_without_connect_enabled_the_mesh_stays_as_it_was(tmp_path: Path, had_mesh: bool) -> None:
-    config = server_config("a", tmp_path, bootstrap=True)
-
-    async def run(setting: bool | None) -> None:
-        server = Server(replace(config, connect_enabled=setting), Metrics())
-        async with running(server):
-            await until(lambda: server.ready_for_consistent_reads)
-            assert bool(server.store.connect.active_root().value) == had_mesh
-            routines = {name for s in server.subsystems for name in s.routines(is_primary=False)}
-            assert ("intention-replication" in routines) == ("ca" in routines) == had_mesh
-            assert ("intentions" in EnabledReplicators(server.subsystems)) == had_mesh
-            if had_mesh:
-                await server.call(methods.CONNECT_CA_ROOTS, DCSpecificRequest(datacenter="dc1"))
-
-    asyncio.run(run(had_mesh))
-    asyncio.run(run(None))

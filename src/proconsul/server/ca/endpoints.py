@@ -27,7 +27,7 @@ from proconsul.server.ca.secondary import SecondaryCa
 from proconsul.server.ca.signing import LeafSigner
 from proconsul.server.ca.trust import trust_mesh_roots
 from proconsul.server.ca.vault_upkeep import maintain_keys, renew_tokens, repeat
-from proconsul.server.context import ServerContext, has_mesh
+from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, read
 from proconsul.server.subsystem import Subsystem, Work
 
@@ -46,7 +46,7 @@ class ConnectCa:
         self._context, self._authority, self._signer = context, authority, signer
 
     def _enabled(self) -> None:
-        if not has_mesh(self._context):
+        if not self._context.config.connect_enabled:
             raise RequestError(CONNECT_DISABLED)
 
     async def roots(self, request: o.DCSpecificRequest, _call: Call) -> ca.IndexedCARoots:
@@ -119,7 +119,7 @@ class AutoEncryptEndpoints:
 
     async def sign(self, request: ca.CASignRequest, _call: Call) -> ca.SignedResponse:
         context, config = self._context, self._context.config
-        if not has_mesh(context):
+        if not context.config.connect_enabled:
             raise RequestError(CONNECT_DISABLED)
         node = ""
         if not config.auto_encrypt:
@@ -159,12 +159,12 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
         Endpoint(methods.CONNECT_CA_SIGN_INTERMEDIATE, Cost.SIGNING, ca.sign_intermediate),
         Endpoint(methods.AUTO_ENCRYPT_SIGN, Cost.SIGNING, AutoEncryptEndpoints(context, tls).sign),
     ]
-    if context.config.connect_enabled is False:
+    if not context.config.connect_enabled:
         return Subsystem(endpoints)
     secondary, hand_over = SecondaryCa(authority), partial(hand_over_forever, authority)
 
     async def prepare() -> None:
-        if authority.is_primary and has_mesh(context):
+        if authority.is_primary:
             await authority.initialize_primary()
 
     loops: dict[str, Work] = {}
@@ -186,5 +186,4 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
         },
         loops=loops,
         replicators={"ca-roots": secondary.replicator},
-        is_enabled=partial(has_mesh, context),
     )

@@ -21,7 +21,7 @@ from proconsul.domain.nearest import RANKING
 from proconsul.rpc.table import Call
 from proconsul.server.acl.filtering import AclFilter, require
 from proconsul.server.config_entries.admission import require_for_entries
-from proconsul.server.context import ServerContext, has_mesh
+from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import ScanResult
 from proconsul.server.reads import RequestError, Scanner, refuse
 from proconsul.state import virtual_ips
@@ -102,8 +102,6 @@ class DiscoveryChain:
 
     def refuse_if_disabled(self, request: DiscoveryChainRequest) -> DiscoveryChainRequest:
         """Refuses requests if Connect is disabled, before they are forwarded."""
-        context = self._context
-        # A follower may not have received the CA yet.
-        if not has_mesh(context) and (context.config.connect_enabled is False or context.is_leader):
+        if not self._context.config.connect_enabled:
             raise RequestError(CONNECT_DISABLED)
         return request

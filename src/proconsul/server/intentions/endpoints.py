@@ -27,7 +27,7 @@ from proconsul.runtime.scheduler import FairSemaphore, run_steps
 from proconsul.server.acl.filtering import AclFilter, require
 from proconsul.server.config_entries.intentions import change_source
 from proconsul.server.config_entries.jwt_providers import providers_for
-from proconsul.server.context import ServerContext, has_mesh
+from proconsul.server.context import ServerContext
 from proconsul.server.intentions.replication import replicator, write_datacenter
 from proconsul.server.query_cache import ScanResult
 from proconsul.server.reads import RequestError, Scanner, refuse
@@ -347,5 +347,4 @@ def intentions(context: ServerContext) -> Subsystem:
         ],
         secondary_routines={"intention-replication": copying.run} if copying is not None else {},
         replicators={"intentions": copying} if copying is not None else {},
-        is_enabled=lambda: has_mesh(context),
     )

@@ -39,7 +39,6 @@ from proconsul.rpc.blocking import next_change
 from proconsul.server.acl.replication import batches
 from proconsul.server.config_entries.intentions import commit_entry
 from proconsul.server.config_entries.replication import difference
-from proconsul.server.context import has_mesh
 from proconsul.server.intentions.migration import migrate
 from proconsul.state.errors import StateError
 from proconsul.state.intentions import Stored
@@ -63,14 +62,14 @@ RATE_LIMITS = RateLimits(rounds_per_s=30.0, applies_per_s=30.0)
 def write_datacenter(context: ServerContext) -> str:
     """Returns the primary if this datacenter copies its intentions; "" if they are written here."""
     identity = context.config.identity
-    if has_mesh(context) and not identity.is_primary:
+    if context.config.connect_enabled and not identity.is_primary:
         return identity.primary_datacenter
     return ""
 
 
 def replicator(context: ServerContext) -> Replicator | None:
     """Returns the loop for the leader of a secondary datacenter; None if intentions are not copied."""
-    if context.config.connect_enabled is False:
+    if not context.config.connect_enabled:
         return None
     replica = IntentionReplica(context)
     return Replicator(

@@ -27,7 +27,7 @@ from proconsul.server.acl.replicated import (
 from proconsul.server.acl.replication import batches
 from proconsul.server.config_entries.replication import ConfigEntryReplica
 from proconsul.server.config_entries.transition import content, key_of
-from proconsul.server.context import ServerContext, has_mesh
+from proconsul.server.context import ServerContext
 from proconsul.server.intentions.replication import IntentionReplica
 from proconsul.state.intentions import Stored
 from proconsul.state.store import Store
@@ -77,7 +77,7 @@ async def _read_both(context: ServerContext, token: str) -> list[_Comparison]:
     found = [
         _Comparison("config-entries", store.config_entries.replicated().whole(), listed.whole())
     ]
-    if has_mesh(context):
+    if context.config.connect_enabled:
         await context.primary.check(token, "intention")
         _, theirs = await IntentionReplica(context).fetch(0, token)
         ours, accessors = (

@@ -22,7 +22,7 @@ from proconsul.rpc.dialer import Destination
 from proconsul.rpc.table import Call, Method, RequestT, ResponseT
 from proconsul.runtime.scope import run_concurrently
 from proconsul.server.acl.filtering import require
-from proconsul.server.context import ServerContext, has_mesh
+from proconsul.server.context import ServerContext
 from proconsul.server.gossip import ServerGossip
 from proconsul.server.primary.fingerprint import gather_in_order
 from proconsul.server.primary.permissions import require_read_all
@@ -59,7 +59,7 @@ class Planner:
         return ServerFacts(
             self._identity.primary_datacenter,
             config.acl.enabled,
-            has_mesh(self._context),
+            config.connect_enabled,
             config.acl.token_replication,
             await _token_problem(self._context, request.target) if will_copy else "",
             tuple(consul_agents(self._gossip.lan.members())[:NAMES_MAX]),
@@ -196,7 +196,7 @@ class Planner:
     def _lacks_first_copy(self) -> bool:
         config, store = self._context.config, self._context.store
         lacks_acls = config.acl.enabled and not store.acl.token_by_secret(ANONYMOUS_SECRET).value
-        return lacks_acls or (has_mesh(self._context) and not store.connect.active_root().value)
+        return lacks_acls or (config.connect_enabled and not store.connect.active_root().value)
 
     def _problems(
         self, request: PromoteRequest, server: Destination, facts: ServerFacts
@@ -208,7 +208,7 @@ class Planner:
         )
         if facts.primary != primary and not request.force:
             yield f"has {facts.primary} as its primary, not {primary}: correct its primary_datacenter"
-        if (facts.acls, facts.connect) != (config.acl.enabled, has_mesh(self._context)):
+        if (facts.acls, facts.connect) != (config.acl.enabled, config.connect_enabled):
             yield f"needs the acl.enabled and connect.enabled of the leader of {self._context.datacenter}"
         if (
             facts.acls

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from proconsul.domain.removal import Exposure
-from proconsul.server.context import ServerContext, has_mesh
+from proconsul.server.context import ServerContext
 
 
 def exposures(context: ServerContext) -> Iterator[Exposure]:
@@ -48,7 +48,7 @@ def exposures(context: ServerContext) -> Iterator[Exposure]:
                 "proconsul keyring -remove OLD_KEY",
             ),
         )
-    if has_mesh(context):
+    if context.config.connect_enabled:
         yield Exposure(
             "A signing key of the mesh's CA, which can make identities for any datacenter. Replace the"
             " root in the primary. The old one stays trusted for twice the LeafCertTTL.",

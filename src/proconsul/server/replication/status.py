@@ -13,7 +13,7 @@ from proconsul.rpc import methods
 from proconsul.server.primary.fingerprint import gather_in_order
 from proconsul.server.promotion.endpoints import primary_status
 from proconsul.server.replication.endpoints import RETRY_S, problems
-from proconsul.server.subsystem import EnabledReplicators
+from proconsul.server.subsystem import replicators_of
 from proconsul.util.errors import ProconsulError
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ async def _problems(server: Server, token: str) -> list[dict[str, Any]] | None:
     meta = server.router.server_at(context.datacenter, leader.address) if leader else None
     if meta is not None and not meta.is_proconsul:
         return None
-    loops = EnabledReplicators(server.subsystems)
+    loops = replicators_of(server.subsystems)
     if server.is_leader:
         reasons = await problems(context, loops)
     else:
