@@ -15,7 +15,6 @@ from proconsul.telemetry.metrics import _PROMETHEUS_FORBIDDEN
 FILE = "telemetry/reference/metrics.toml"
 _WITHOUT_METRICS = ("cli/envoy/settings.py", "cli/debug.py", "telemetry/log_outputs.py")
 """Their strings that begin with `consul.` are tags of Envoy and names of files."""
-_ASSEMBLED = {"consul.http.*.*"}
 
 
 class Metric(NamedTuple):
@@ -52,7 +51,7 @@ def _names_in_code() -> set[str]:
     paths = set(md.SOURCE.rglob("*.py")) - {md.SOURCE / name for name in _WITHOUT_METRICS}
     source = "\n".join(path.read_text(encoding="utf-8") for path in paths)
     names = re.findall(r'"(consul\.[\w.-]+(?:\{[^"]*?\}[\w.-]*)*)"', source)
-    return {re.sub(r"\{.*?\}(?=\.|$)", "*", name) for name in names} | _ASSEMBLED
+    return {re.sub(r"\{.*?\}(?=\.|$)", "*", name) for name in names}
 
 
 def _require_described(described: set[str]) -> None:

@@ -100,7 +100,7 @@ class TokenResolver:
             return EVERYTHING
         if secret in ROOTS:
             raise RootDeniedError
-        until, changes = Until(), self._follow()
+        until, changes, began = Until(), self._follow(), self._env.monotonic()
         try:
             _, policies = await self._rows.with_token(
                 secret or ANONYMOUS_SECRET, until, self._rows.policies_of
@@ -112,6 +112,7 @@ class TokenResolver:
             )
             return self._down if self.enabled else EVERYTHING
         found = await self._authorizer_of(policies)
+        self._env.metrics.sample("consul.acl.ResolveToken", (self._env.monotonic() - began) * 1000)
         if self._changes == changes:  # a change in the meantime may be missing from the result
             self._cache(secret, found, until.deadline)
         return found

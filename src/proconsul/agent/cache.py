@@ -123,7 +123,7 @@ class Cache:
         response, age_s = found
         missed = "miss_block" if request.min_query_index else "miss_new"
         outcome = missed if age_s is None else "hit"
-        self._metrics.incr(f"consul.consul.cache.{kind.name}.{outcome}", 1)
+        self._metrics.incr(f"consul.cache.{kind.name}.{outcome}", 1)
         return response, CacheMeta(age_s is not None, age_s or 0.0, response.index)
 
     async def _from_entry(self, kind: CacheType, request: QueryOptions) -> tuple[Any, CacheMeta]:
@@ -151,7 +151,7 @@ class Cache:
                 raise awaited.error
             if first:
                 missed = "miss_block" if request.min_query_index else "miss_new"
-                self._metrics.incr(f"consul.consul.cache.{kind.name}.{missed}", 1)
+                self._metrics.incr(f"consul.cache.{kind.name}.{missed}", 1)
                 first = False
             entry = self._fetch(key, kind, request, authorizer)
             if entry is None:
@@ -208,7 +208,7 @@ class Cache:
     def _hit(self, entry: CacheEntry, first: bool) -> CacheMeta:
         now = asyncio.get_running_loop().time()
         if first:
-            self._metrics.incr(f"consul.consul.cache.{entry.kind.name}.hit", 1)
+            self._metrics.incr(f"consul.cache.{entry.kind.name}.hit", 1)
         since = entry.lost_contact_at if entry.kind.refresh else entry.fetched_at
         entry.expires_at = now + entry.kind.ttl_s
         self._entries.touch(entry)
@@ -235,7 +235,7 @@ class Cache:
             if not self._entries.add(entry):
                 return None
             self._sweep_at(entry.expires_at)
-            self._metrics.gauge("consul.consul.cache.entries_count", len(self._entries))
+            self._metrics.gauge("consul.cache.entries_count", len(self._entries))
         if not entry.fetching:
             entry.fetching = True
             if entry.task is not None:
@@ -311,8 +311,8 @@ class Cache:
         return value, value.index if isinstance(value, QueryMeta) else 0
 
     def _count(self, kind: CacheType, what: str) -> None:
-        self._metrics.incr(f"consul.consul.cache.{what}", 1)
-        self._metrics.incr(f"consul.consul.cache.{kind.name}.{what}", 1)
+        self._metrics.incr(f"consul.cache.{what}", 1)
+        self._metrics.incr(f"consul.cache.{kind.name}.{what}", 1)
 
     def _backoff_s(self, failures: int) -> float:
         if failures <= BACKOFF_AFTER:
@@ -329,9 +329,9 @@ class Cache:
         self._sweep = None
         now = asyncio.get_running_loop().time()
         for entry in [entry for entry in self._entries if entry.expires_at <= now]:
-            self._metrics.incr("consul.consul.cache.evict_expired", 1)
+            self._metrics.incr("consul.cache.evict_expired", 1)
             self._entries.remove(entry)
-        self._metrics.gauge("consul.consul.cache.entries_count", len(self._entries))
+        self._metrics.gauge("consul.cache.entries_count", len(self._entries))
         if self._entries:
             self._sweep_at(min(entry.expires_at for entry in self._entries))
 

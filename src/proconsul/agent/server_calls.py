@@ -146,6 +146,8 @@ class ServerCalls:
                             raise
                         raise failure from error
             if self._clock() >= began + self._hold_s:
+                if failure is None:  # the pool counts the other failures
+                    self._metrics.incr("consul.client.rpc.failed")
                 raise failure or errors.NoServersError()
             if blocks:
                 body = encode(with_options(request, min_query_index=0))

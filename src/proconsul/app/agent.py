@@ -32,7 +32,7 @@ from proconsul.app.http import HttpInterface, watch_plans
 from proconsul.app.joining import Joining
 from proconsul.app.readiness import wait_alone, wait_for_cluster
 from proconsul.app.secure_ports import SecurePorts
-from proconsul.app.telemetry import metric_names, pushes
+from proconsul.app.telemetry import declare_key_metrics, metric_names, pushes
 from proconsul.app.xds import serve_xds
 from proconsul.cluster.identity import Identity
 from proconsul.config.load import load_config
@@ -103,6 +103,7 @@ class _Process:
         self._config = config
         self._metrics = Metrics(time.time, threading.RLock())
         self._metrics.names = metric_names(config.telemetry)
+        declare_key_metrics(self._metrics, is_server=config.server)
         self._tokens = AgentTokens(build.tokens_directory(config))
         self._scope = TaskScope("process")
         self._joining = Joining(config, self._scope, self._fail)

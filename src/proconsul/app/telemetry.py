@@ -15,6 +15,39 @@ if TYPE_CHECKING:
     from proconsul.telemetry.metrics_push import MetricsPush
 
 _RECEIVERS = ("statsd_address", "dogstatsd_addr", "statsite_address")
+_COUNTERS = (
+    "consul.client.rpc",
+    "consul.client.rpc.exceeded",
+    "consul.client.rpc.failed",
+    "consul.dns.stale_queries",
+    "consul.acl.token.cache_hit",
+    "consul.acl.token.cache_miss",
+)
+_SERVER_COUNTERS = (
+    "consul.raft.apply",
+    "consul.raft.state.candidate",
+    "consul.raft.state.leader",
+    "consul.rpc.request",
+    "consul.rpc.request_error",
+    "consul.rpc.query",
+)
+_SERVER_TIMERS = (
+    "consul.raft.commitTime",
+    "consul.raft.leader.lastContact",
+    "consul.kvs.apply",
+    "consul.txn.apply",
+    "consul.session.apply",
+    "consul.catalog.register",
+    "consul.catalog.deregister",
+    "consul.acl.ResolveToken",
+)
+
+
+def declare_key_metrics(metrics: Metrics, *, is_server: bool) -> None:
+    """Lets the series that the usual dashboards and alerts need exist from the start."""
+    metrics.declare(_COUNTERS)
+    if is_server:
+        metrics.declare(_SERVER_COUNTERS, _SERVER_TIMERS)
 
 
 def metric_names(telemetry: Telemetry) -> MetricNames:

@@ -43,6 +43,8 @@ async def serve_xds(
         source = _source(agent, config, scope)
         _ = scope.supervise("standby", source.run)
         server = XdsServer(settings, source.watch)
+        server.shared.metrics = agent.metrics
+        _ = scope.supervise("metrics", server.shared.measure)
         if audit is not None:
             from proconsul.app.audit import record_proxy
 

@@ -39,7 +39,7 @@ UNSUPPORTED: dict[str, str] = {
 """Keys that are refused if they request something, with the remedy."""
 
 _CONSOLE = "the console has only its built-in provider for Prometheus"
-_METRIC_NAMES = "metrics have the names of Consul 1.8"
+_METRIC_NAMES = "metrics have the names of today's Consul"
 _OWN_AGENT = "every proxy is served by its own agent"
 _VOTES = "a feature of Consul Enterprise: every server has a vote"
 _UPGRADES = "a feature of Consul Enterprise: autopilot treats all servers alike"

@@ -356,12 +356,13 @@ class Engine:
         def on_response(response: RaftResponse | None) -> None:
             if response is not None:
                 took_ms, metrics = (self.now() - started) * 1000, self._metrics
+                labels = (("peer_id", follower),)
                 if request.is_heartbeat:
-                    metrics.sample(f"{_REPLICATION}.heartbeat.{follower}", took_ms)
+                    metrics.sample(f"{_REPLICATION}.heartbeat", took_ms, labels)
                 else:
-                    metrics.sample(f"{_REPLICATION}.appendEntries.rpc.{follower}", took_ms)
+                    metrics.sample(f"{_REPLICATION}.appendEntries.rpc", took_ms, labels)
                 if entries:
-                    metrics.incr(f"{_REPLICATION}.appendEntries.logs.{follower}", entries)
+                    metrics.incr(f"{_REPLICATION}.appendEntries.logs", entries, labels)
             done(response)
 
         return on_response

@@ -16,6 +16,7 @@ from msgspec import Struct
 from proconsul.raft.core.types import ChangePending, RaftError
 from proconsul.raft.errors import ApplyTimeout
 from proconsul.runtime.loops import settle
+from proconsul.telemetry.timing import Saturation
 from proconsul.wire.raft import Configuration, LogType, RaftPeer
 
 if TYPE_CHECKING:
@@ -39,12 +40,14 @@ class Requests:
 
     def __init__(self, engine: Engine, metrics: Metrics) -> None:
         self._engine, self._metrics = engine, metrics
+        self._saturation = Saturation(metrics, "consul.raft.thread.main.saturation")
 
     def measure(self) -> None:
         """Updates the metrics that describe a state."""
         engine, metrics = self._engine, self._metrics
         if engine.core is None or engine.stopped:
             return
+        self._saturation.measure()
         for silence_s in engine.core.silences_s(engine.now()):
             metrics.sample("consul.raft.leader.lastContact", silence_s * 1000)
         metrics.gauge("consul.raft.last_index", engine.core.state.log.last_index)

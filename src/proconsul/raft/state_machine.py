@@ -189,7 +189,9 @@ class StateMachine:
         clock = asyncio.get_running_loop().time
         started = clock()
         replace = await compute(self._fsm.restore, reader)
-        self._metrics.sample("consul.raft.fsm.restore", (clock() - started) * 1000)
+        took_ms = (clock() - started) * 1000
+        self._metrics.sample("consul.raft.fsm.restore", took_ms)
+        self._metrics.gauge("consul.raft.fsm.lastRestoreDuration", took_ms)
         return replace
 
     async def freeze(self) -> FrozenState:

@@ -53,7 +53,9 @@ from proconsul.server.scheduled_snapshots.schedule import ScheduledSnapshots
 from proconsul.server.streaming.publisher import EventPublisher
 from proconsul.server.subsystems import subsystems
 from proconsul.server.takeover import Takeover, pending_digest, raft_directory
+from proconsul.server.usage_metrics import measure_usage
 from proconsul.telemetry.metrics import Metrics
+from proconsul.telemetry.timing import Saturation
 from proconsul.util.address import host_port
 from proconsul.util.errors import ConfigError, ProconsulError
 
@@ -64,6 +66,13 @@ if TYPE_CHECKING:
 log = logging.getLogger("proconsul.server")
 
 MEASURE_S = 5.0
+_LEADER_GAUGES = (
+    "consul.autopilot",
+    "consul.leader",
+    "consul.federation.replication",
+    "consul.session_ttl",
+)
+"""Only the leader updates these. Their last values on a former leader would mislead alerts."""
 
 
 class Server:
@@ -268,7 +277,11 @@ class Server:
             self._on_failure(ProconsulError(reason))
 
     async def _measure(self) -> None:
+        saturation = Saturation(self.metrics, "consul.raft.thread.fsm.saturation")
         while True:
+            saturation.measure()
+            if self.readiness.has_caught_up():
+                measure_usage(self.context, self.lan.members())
             self.raft.measure()
             self.metrics.gauge("consul.server.isLeader", int(self.is_leader))
             self.network.gossip.measure()
@@ -295,6 +308,7 @@ class Server:
 
     def _leadership_changed(self, is_leader: bool) -> None:
         self.metrics.gauge("consul.server.isLeader", int(is_leader))
+        self.metrics.forget_gauges(_LEADER_GAUGES)
         if self.federation is not None:
             self.federation.locator.set_leader(is_leader)
         self.leadership.changed(is_leader)

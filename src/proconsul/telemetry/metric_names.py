@@ -14,6 +14,15 @@ from msgspec import Struct
 from proconsul.util import defaults
 
 _OWN_PREFIX = "consul."
+_ALIASES = {
+    **{start: _OWN_PREFIX + start for start in ("cache.", "members.", "state.", "intention.")},
+    "leader.replication.acl.token.": "leader.replication.acl-tokens.",
+    "leader.replication.acl.policy.": "leader.replication.acl-policies.",
+    "leader.replication.acl.role.": "leader.replication.acl-roles.",
+    "leader.replication.config-entry.": "leader.replication.config-entries.",
+    "federation.replication.": "leader.replication.federation-state.",
+}
+"""Beginnings of names, without the prefix, and the second ones by which dashboards for Consul know them."""
 
 
 class MetricNames(Struct, frozen=True):
@@ -25,8 +34,9 @@ class MetricNames(Struct, frozen=True):
     allows: Callable[[str], bool] = lambda _name: True
     """Returns True if a metric is shown to others. Its argument is the name with the prefix."""
 
-    def of(self, name: str, *, is_gauge: bool = False) -> str | None:
-        """Returns the name that others see, or None if the metric is filtered out."""
-        parts = (self.prefix, self.host if is_gauge else "", name.removeprefix(_OWN_PREFIX))
-        full = ".".join(part for part in parts if part)
-        return full if self.allows(full) else None
+    def of(self, name: str, *, is_gauge: bool = False) -> list[str]:
+        """Returns the names that others see: usually one, and none if the metric is filtered out."""
+        own, host = name.removeprefix(_OWN_PREFIX), self.host if is_gauge else ""
+        aliases = [new + own[len(old) :] for old, new in _ALIASES.items() if own.startswith(old)]
+        full = (".".join(filter(None, (self.prefix, host, end))) for end in (own, *aliases))
+        return list(filter(self.allows, full))

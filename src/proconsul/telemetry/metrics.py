@@ -12,7 +12,7 @@ import math
 import operator
 import re
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, nullcontext
 from datetime import UTC, datetime
 from functools import partial
@@ -192,6 +192,18 @@ class Metrics:
         before = current[name] if name in current else self._newest.gauges.get(name, 0.0)
         self.gauge(name, before + by)
 
+    def declare(self, counters: Iterable[str], timers: Iterable[str] = ()) -> None:
+        """Shows series to Prometheus before their first value, which `rate` would otherwise miss."""
+        for names, newest in ((counters, self._newest.counters), (timers, self._newest.samples)):
+            for name in names:
+                newest.setdefault(name, Series(Aggregate()))
+
+    def forget_gauges(self, prefixes: tuple[str, ...]) -> None:
+        """Stops showing these gauges without labels to Prometheus, until they are set again."""
+        for key in list(self._newest.gauges):
+            if isinstance(key, str) and key.startswith(prefixes):
+                del self._newest.gauges[key]
+
     def counter(self, name: str, labels: Labels = ()) -> float:
         """Returns the total of a counter, for tests."""
         key: _Key = (name, labels) if labels else name
@@ -219,13 +231,15 @@ class Metrics:
     def prometheus(self) -> str:
         """Returns the text exposition format 0.0.4: totals since the start, and the last values of gauges."""
         seen: set[str] = set()
+        kept = (*self.finished(self._wall() - RETAIN_S), self._current)
+        recent = {series for interval in kept for series in list(interval.samples.values())}
 
         def lines(kind: str, name: str, labels: Labels, value: Any) -> str:
             flat = _PROMETHEUS_FORBIDDEN.sub("_", name)
             head = "" if flat in seen else f"# HELP {flat} {flat}\n# TYPE {flat} {kind}\n"
             seen.add(flat)
             if kind == "summary":
-                return head + _quantiles(flat, labels, value.aggregate())
+                return head + _quantiles(flat, labels, value.aggregate(), is_recent=value in recent)
             shown = value if kind == "gauge" else value.aggregate().totals()[1]
             return f"{head}{flat}{_braces(labels)} {_number(shown)}\n"
 
@@ -242,12 +256,13 @@ class Metrics:
         is_gauge: bool = False,
     ) -> list[T]:
         """Shows the series that the settings allow, sorted by name and labels."""
-        keys = sorted((key, ()) if isinstance(key, str) else key for key in list(series))
-        return [
-            show(shown, labels, series[(name, labels) if labels else name])
-            for name, labels in keys
-            if (shown := self.names.of(name, is_gauge=is_gauge)) is not None
+        rows = [
+            (shown, labels, value)
+            for key, value in series.copy().items()
+            for name, labels in [(key, ()) if isinstance(key, str) else key]
+            for shown in self.names.of(name, is_gauge=is_gauge)
         ]
+        return [show(*row) for row in sorted(rows, key=operator.itemgetter(0, 1))]
 
     def _count(self, name: str, value: float, labels: Labels, times: int) -> None:
         self._counter((name, labels) if labels else name).add(value, times)
@@ -306,12 +321,12 @@ class Metrics:
         return now - now % INTERVAL_S
 
 
-def _quantiles(flat: str, labels: Labels, newest: Aggregate) -> str:
-    """Returns the lines of a summary for Prometheus."""
-    values, lines = sorted(newest.recent or ()), []
+def _quantiles(flat: str, labels: Labels, newest: Aggregate, *, is_recent: bool) -> str:
+    """Returns the lines of a summary for Prometheus. Old values have no quantiles, so that alerts end."""
+    values, lines = sorted(newest.recent or ()) if is_recent else [], []
     for quantile in _QUANTILES:
-        at = values[min(len(values) - 1, int(quantile * len(values)))] if values else math.nan
-        lines.append(f"{flat}{_braces((*labels, ('quantile', str(quantile))))} {_number(at)}\n")
+        at = _number(values[int(quantile * len(values))]) if values else "NaN"
+        lines.append(f"{flat}{_braces((*labels, ('quantile', str(quantile))))} {at}\n")
     (count, total), shown = newest.totals(), _braces(labels)
     return f"{''.join(lines)}{flat}_sum{shown} {_number(total)}\n{flat}_count{shown} {count}\n"
 

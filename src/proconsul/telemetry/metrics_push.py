@@ -52,16 +52,14 @@ def _line(
     key: str | tuple[str, Labels], style: Style, value: str, *, is_gauge: bool = False
 ) -> Iterator[str]:
     name, labels = (key, ()) if isinstance(key, str) else key
-    full = style.names.of(name, is_gauge=is_gauge)
-    if full is None:
-        return
-    tags = ""
+    tags = suffix = ""
     if style.has_tags:
         given = [*style.tags, *(f"{label}:{text}".translate(_CLEAN_TAG) for label, text in labels)]
         tags = f"|#{','.join(given)}" if given else ""
     else:
-        full = ".".join((full, *(text for _, text in labels)))
-    yield f"{full.translate(_CLEAN)}:{value}{tags}"
+        suffix = "".join(f".{text}" for _, text in labels)
+    for full in style.names.of(name, is_gauge=is_gauge):
+        yield f"{(full + suffix).translate(_CLEAN)}:{value}{tags}"
 
 
 def packets(found: Iterator[str]) -> Iterator[bytes]:

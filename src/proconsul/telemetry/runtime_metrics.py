@@ -17,6 +17,7 @@ from contextvars import Context
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from proconsul import CONSUL_VERSION
 from proconsul.runtime.memory import Trimmer, system_heap
 from proconsul.runtime.scope import task_count
 
@@ -51,6 +52,7 @@ class RuntimeMetrics:
 
     def _measure(self) -> None:
         gauge = self._metrics.gauge
+        gauge("consul.version", 1, (("version", CONSUL_VERSION), ("pre_release", "")))
         gauge("consul.runtime.num_goroutines", task_count())
         gauge("consul.runtime.heap_objects", sys.getallocatedblocks())
         gauge("consul.runtime.total_gc_runs", self._runs)

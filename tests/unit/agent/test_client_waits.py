@@ -39,12 +39,16 @@ def test_a_call_waits_until_a_server_is_found() -> None:
 
 
 def test_without_a_server_the_call_ends_in_consuls_words() -> None:
+    """It counts once, and as a failure (Consul #19721)."""
+
     async def main() -> None:
         asking = client("c1", rpc_hold_s=0.1)
         try:
             await asking.start()
             with pytest.raises(errors.NoServersError, match=r"^No known Consul servers$"):
                 await asking.call(methods.CATALOG_LIST_NODES, DCSpecificRequest(datacenter="dc1"))
+            count = asking.metrics.counter
+            assert count("consul.client.rpc") == count("consul.client.rpc.failed") == 1
         finally:
             await asking.aclose()
 

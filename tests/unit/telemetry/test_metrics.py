@@ -78,3 +78,33 @@ def test_values_are_added_up_in_batches_without_a_loss() -> None:
     (shown,) = registry.summary()["Samples"]
     assert (shown["Count"], shown["Min"], shown["Max"]) == (count, 1, count)
     assert shown["Stddev"] == pytest.approx(statistics.stdev(range(1, count + 1)))
+
+
+def test_declared_series_exist_before_their_first_value_and_old_quantiles_end() -> None:
+    """Consul #9198."""
+    now = [1000.0]
+    registry = Metrics(lambda: now[0])
+    registry.declare(["consul.a"], ["consul.b"])
+    assert {"consul_a 0", "consul_b_count 0"} <= set(registry.prometheus().splitlines())
+    registry.sample("consul.b", 7)
+    for passed_s, median in ((30, "7"), (40, "NaN")):
+        now[0] += passed_s
+        assert f'consul_b{{quantile="0.5"}} {median}\n' in registry.prometheus()
+        assert "consul_b_count 1\n" in registry.prometheus()
+
+
+@pytest.mark.parametrize(
+    ("name", "alias"),
+    [
+        ("cache.entries_count", "consul.cache.entries_count"),
+        ("leader.replication.acl.token.status", "leader.replication.acl-tokens.status"),
+    ],
+)
+def test_some_metrics_have_a_second_name(name: str, alias: str) -> None:
+    """Consul #14475, #10073."""
+    registry = Metrics()
+    registry.gauge(f"consul.{name}", 1)
+    assert {row["Name"] for row in registry.summary()["Gauges"]} == {
+        f"consul.{name}",
+        f"consul.{alias}",
+    }

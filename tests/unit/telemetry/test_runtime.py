@@ -34,6 +34,7 @@ def test_gauges_of_the_process_and_pauses_of_the_collector() -> None:
     summary = metrics.summary()
     gauges = {entry["Name"]: entry["Value"] for entry in summary["Gauges"]}
     assert gauges["consul.runtime.num_goroutines"] == tasks_before + 1
+    assert gauges["consul.version"] == 1  # Consul #18724
     assert gauges["consul.runtime.heap_objects"] > 1000
     assert gauges["consul.runtime.sys_bytes"] > gauges["consul.runtime.alloc_bytes"] > 1 << 20
     (pause,) = summary["Samples"]

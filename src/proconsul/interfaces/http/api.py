@@ -9,7 +9,7 @@ import ipaddress
 import logging
 import time
 from collections.abc import Callable, Coroutine, Hashable, Mapping
-from functools import cache, cached_property, partial
+from functools import cached_property, lru_cache, partial
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from msgspec import Struct
@@ -65,6 +65,7 @@ from proconsul.runtime.encoder import Chunks, Encoder
 from proconsul.runtime.scheduler import FairSemaphore, budget_s
 from proconsul.runtime.single_flight import SingleFlight
 from proconsul.runtime.workers import compute
+from proconsul.telemetry.metrics import Labels
 from proconsul.util.errors import ProconsulError
 from proconsul.util.nesting import VALUE_BYTES, VALUES_MAX
 
@@ -452,8 +453,8 @@ class HttpApi:
     def _finish(self, response: Response, request: Request, route: Route, started: float) -> bool:
         """Adds the general headers. Returns False if the body still has to be compressed."""
         response.head = self._route_head + response.head
-        timer = _timer_name(request.method, route.pattern)
-        self.agent.metrics.sample(timer, (time.perf_counter() - started) * 1000.0)
+        labels = _timer_labels(request.method, route.pattern)
+        self.agent.metrics.sample("consul.api.http", (time.perf_counter() - started) * 1e3, labels)
         encoding = request.header(b"accept-encoding")
         if encoding and response.stream is None and accepts_gzip(encoding):
             return self._compressor.compress_short(response)
@@ -472,10 +473,11 @@ class HttpApi:
         return text_response(found.status, found.text, head)
 
 
-@cache
-def _timer_name(method: str, pattern: str) -> str:
-    parts = [part or "_" for part in pattern.split("/")[1:]]
-    return ".".join(("consul", "http", method, *parts))
+@lru_cache(1024)
+def _timer_labels(method: str, pattern: str) -> Labels:
+    """Unusual methods share a label, so that clients cannot add series."""
+    is_usual = method in _READS or method in ("PUT", "POST", "DELETE", "PATCH")
+    return ("method", method if is_usual else "OTHER"), ("path", pattern[1:].replace("/", "_"))
 
 
 def _removes(method: str, path: str) -> bool:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import time
 from collections.abc import AsyncGenerator, Callable
 from functools import partial
 from typing import Any
@@ -33,6 +34,7 @@ from proconsul.runtime.scheduler import FairSemaphore, checkpoint
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.runtime.workers import compute
+from proconsul.telemetry.metrics import INTERVAL_S, Metrics
 from proconsul.util.errors import WireError
 
 log = logging.getLogger("proconsul.envoy")
@@ -65,6 +67,7 @@ class SharedStreamState:
     def __init__(self, watch: ResourceWatch, slots: StreamSlots) -> None:
         self.watch = watch
         self.slots = slots
+        self.metrics = Metrics()
         self.on_decision: Callable[[str, str, str, str], None] = lambda *_: None
         """Gets the peer, the token, the proxy's id and the denial, which is "" if the proxy is admitted."""
         self.first_requests = FairSemaphore(FIRST_REQUESTS_MAX, of_client=FIRST_REQUESTS_OF_CLIENT)
@@ -74,6 +77,15 @@ class SharedStreamState:
         """How many responses all streams have sent."""
         self.refusals = 0
         """How many NACKs all streams have received."""
+
+    async def measure(self) -> None:
+        """Updates the gauges twice in each interval of the metrics, until cancelled."""
+        while True:
+            self.metrics.gauge("consul.xds.server.streams", self.slots.used, (("version", "v3"),))
+            self.metrics.gauge(
+                "consul.xds.server.streamsUnauthenticated", self.slots.unauthenticated
+            )
+            await asyncio.sleep(INTERVAL_S / 2)
 
 
 class XdsStream:
@@ -90,6 +102,7 @@ class XdsStream:
         """Set when the proxy exists and its token is valid. Its requests are not read before that."""
         self._end: tuple[grpc.StatusCode, str] | None = None
         self._proxy_id = ""
+        self._began = time.monotonic()
 
     async def run(self) -> tuple[grpc.StatusCode, str]:
         """Serves until one side ends the stream. Returns the status and the text that say why."""
@@ -219,6 +232,8 @@ class XdsStream:
                     self._subscriptions.update(resources)
                     if not self._admitted.is_set():
                         self._report("")
+                        took_ms = (time.monotonic() - self._began) * 1000
+                        self._shared.metrics.sample("consul.xds.server.streamStart", took_ms)
                     self._admitted.set()
                     self._wake.set()
             self._finish(grpc.StatusCode.UNAVAILABLE, "the proxy's configuration has ended")

@@ -21,6 +21,11 @@ class StreamSlots:
         self._of_tokens: dict[str, list[Displace]] = {}
         """The newest stream of each token is last. No list is empty."""
 
+    @property
+    def unauthenticated(self) -> int:
+        """How many streams have shown no token that was checked."""
+        return len(self._of_tokens.get("", ())) if self._acls else self.used
+
     def take(self, token: str, displace: Displace) -> bool:
         """Returns True if the stream gets a slot.
 

@@ -385,9 +385,9 @@ def test_metrics_count_requests() -> None:
     api, _ = make(prometheus_retention_s=60.0)
     get(api, "/v1/kv/a")
     names = [one["Name"] for one in json.loads(get(api, "/v1/agent/metrics").body)["Samples"]]
-    assert "consul.http.GET.v1.kv._" in names
+    assert "consul.api.http" in names
     exposition = get(api, "/v1/agent/metrics?format=prometheus").body
-    assert b"consul_http_GET_v1_kv___count 1" in exposition
+    assert b'consul_api_http_count{method="GET",path="v1_kv_"} 1' in exposition
 
 
 def test_write_access_and_blocked_endpoints() -> None:

@@ -201,7 +201,7 @@ def test_a_cached_response_counts_like_any_other() -> None:
         before = counts()
         assert http.lookup(path) is not None
         assert counts() == {name: count // 2 * 3 for name, count in before.items()}
-        assert "consul.http.GET.v1.catalog.service._" in before
+        assert "consul.api.http" in before
         assert "consul.catalog.service.query" in before
 
     _run(test)

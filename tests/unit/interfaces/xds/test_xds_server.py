@@ -307,3 +307,20 @@ def test_subscriptions_are_limited_in_bytes(limit: str, monkeypatch: pytest.Monk
         assert server.shared.names_bytes == 0
 
     run(scenario)
+
+
+def test_streams_are_measured() -> None:
+    """Consul #14957, #15967."""
+
+    async def scenario(server: XdsServer, _source: Source, dial: Dial) -> None:
+        calls = [dial(), dial(metadata=(("x-consul-token", "secret"),))]
+        for call in calls:
+            await call.write(request(proxy_id="gw"))
+            await call.read()
+        measuring = asyncio.create_task(server.shared.measure())
+        await asyncio.sleep(0)
+        measuring.cancel()
+        for line in ('streams{version="v3"} 2', "streamsUnauthenticated 1", "streamStart_count 2"):
+            assert f"consul_xds_server_{line}\n" in server.shared.metrics.prometheus()
+
+    run(scenario, acls=True)
