@@ -9,7 +9,7 @@ groups:
         # Only the leader replicates. A former leader keeps its last values.
         expr: >-
           label_replace(
-            {__name__=~"consul_(.+_)?(federation|leader)_replication.*_status"},
+            {__name__=~"consul_(.+_)?(federation_replication|leader_replication.*(token|policy|role|entry|intention|root))_status"},
             "replication", "$1", "__name__", "consul_(?:.+_)?((?:federation|leader)_replication.*)_status"
           ) == 0
           and on (instance) {__name__=~"consul_(.+_)?server_isLeader"} == 1

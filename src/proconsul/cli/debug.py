@@ -6,6 +6,7 @@ Agents provide profiles (`pprof`) only with `enable_debug` or ACLs.
 from __future__ import annotations
 
 import json
+import math
 import os
 import shutil
 import subprocess
@@ -14,6 +15,7 @@ import tarfile
 import threading
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -31,12 +33,12 @@ from proconsul.config.goflags import (
 from proconsul.util.goduration import format_duration
 
 VERSION = 1
-INTERVAL_S, DURATION_S = 30.0, 120.0
+INTERVAL_S, DURATION_S = 30.0, 300.0
 INTERVAL_S_MIN, DURATION_S_MIN = 5.0, 10.0
-GRACE_S = 2.0
-"""Time after the last interval, so that it is captured completely."""
 RESPONSE_S = 10.0
-TARGETS = ("metrics", "logs", "pprof", "host", "agent", "cluster")
+PROFILE_S_MAX = 300
+"""The longest CPU profile that our agents take."""
+TARGETS = ("metrics", "logs", "pprof", "host", "agent", "members")
 ARCHIVE = ".tar.gz"
 
 
@@ -48,7 +50,7 @@ class _Capture:
         self._interval_s, self._duration_s = parsed["interval"], parsed["duration"]
         self._directory = Path(parsed["output"] or f"consul-debug-{int(time.time())}")
         self._targets = [
-            "cluster" if name == "members" else name for name in parsed["capture"] or TARGETS
+            "members" if name == "cluster" else name for name in parsed["capture"] or TARGETS
         ]
         self._archive = parsed["archive"]
         self._since_s = parsed["since"]
@@ -140,7 +142,7 @@ class _Capture:
         for target, path, query in (
             ("host", "/v1/agent/host", {}),
             ("agent", "/v1/agent/self", {}),
-            ("cluster", "/v1/agent/members", {"wan": "1"}),
+            ("members", "/v1/agent/members", {"wan": "1"}),
         ):
             if target in self._targets:
                 try:
@@ -162,51 +164,44 @@ class _Capture:
         return True
 
     def _dynamic(self) -> None:
-        began, count = time.monotonic(), 0
-        out(f"==> Beginning capture interval {_stamp(time.time())} ({count})")
+        """Takes one log and one CPU profile for the whole time, and the rest in each interval."""
+        deadline, threads = time.monotonic() + self._duration_s, []
+        if "logs" in self._targets:  # it is not joined, as there may be no further lines
+            self._start(self._logs, deadline)
+        if "pprof" in self._targets:
+            for file, seconds in (
+                ("profile.prof", self._duration_s),
+                ("trace.out", self._interval_s),
+            ):
+                query = {"seconds": str(min(math.ceil(seconds), PROFILE_S_MAX))}
+                threads.append(self._start(self._profile, self._directory / file, query))
+        out(f"==> Beginning capture interval {_stamp(time.time())} (0)")
         try:
-            while time.monotonic() - began < self._duration_s + GRACE_S:
-                left_s = self._duration_s + GRACE_S - (time.monotonic() - began)
+            for count in range(math.ceil(self._duration_s / self._interval_s)):
                 at = int(time.time())
-                if not self._interval(self._directory / str(at), left_s):
-                    return
-                count += 1
-                out(f"==> Capture successful {_stamp(at)} ({count})")
+                threads.append(self._start(self._interval, self._directory / str(at)))
+                time.sleep(max(min(self._interval_s, deadline - time.monotonic()), 0))
+                out(f"==> Capture successful {_stamp(at)} ({count + 1})")
+            for thread in threads:
+                thread.join(deadline + RESPONSE_S - time.monotonic())
         except KeyboardInterrupt:
             err(
                 "==> Error encountered during collection: stopping collection due to shutdown signal"
             )
 
-    def _interval(self, directory: Path, left_s: float) -> bool:
-        """Captures all targets at the same time. Returns False if this was the last interval."""
-        directory.mkdir(parents=True, exist_ok=True)
-        works: list[Callable[[], None]] = []
+    def _interval(self, directory: Path) -> None:
         if "metrics" in self._targets:
-            works.append(
-                lambda: self._save(
-                    directory / "metrics.json", self._client.get("/v1/agent/metrics")
-                )
-            )
+            with (self._directory / "metrics.json").open("a", encoding="utf-8") as file:
+                print(json.dumps(self._client.get("/v1/agent/metrics")), file=file)
         if "pprof" in self._targets:
-            seconds = str(max(int(self._interval_s), 1))
-            for name, file in (("heap", "heap.prof"), ("goroutine", "goroutine.prof")):
-                works.append(self._profile(name, directory / file, {}))
-            works.append(self._profile("profile", directory / "profile.prof", {"seconds": seconds}))
-            works.append(self._profile("trace", directory / "trace.out", {"seconds": seconds}))
-        if "logs" in self._targets:  # not in `threads`, as there may be no further lines
-            logs = directory / "consul.log"
-            threading.Thread(
-                target=self._guarded, args=(lambda: self._logs(logs),), daemon=True
-            ).start()
-        threads = [
-            threading.Thread(target=self._guarded, args=(work,), daemon=True) for work in works
-        ]
-        for thread in threads:
-            thread.start()
-        time.sleep(min(self._interval_s, left_s))
-        for thread in threads:
-            thread.join(RESPONSE_S)
-        return bool(self._interval_s < left_s)
+            directory.mkdir(exist_ok=True)
+            for name in ("heap.prof", "goroutine.prof"):
+                self._profile(directory / name, {})
+
+    def _start(self, work: Callable[..., None], *args: object) -> threading.Thread:
+        thread = threading.Thread(target=self._guarded, args=(partial(work, *args),), daemon=True)
+        thread.start()
+        return thread
 
     @staticmethod
     def _guarded(work: Callable[[], None]) -> None:
@@ -215,21 +210,17 @@ class _Capture:
         except (CommandError, OSError) as error:
             err(f"==> Capture failure {error}")
 
-    def _logs(self, file: Path) -> None:
-        deadline = time.monotonic() + self._interval_s
-        with file.open("w", encoding="utf-8") as log:
-            for line in self._client.lines("/v1/agent/monitor", {"loglevel": "DEBUG"}):
+    def _logs(self, deadline: float) -> None:
+        with (self._directory / "consul.log").open("w", encoding="utf-8") as log:
+            for line in self._client.lines("/v1/agent/monitor", {"loglevel": "TRACE"}):
                 log.write(line + "\n")
                 log.flush()
                 if time.monotonic() > deadline:
                     return
 
-    def _profile(self, name: str, file: Path, query: dict[str, str]) -> Callable[[], None]:
-        def work() -> None:
-            with file.open("wb") as kept:
-                self._client.download(f"/debug/pprof/{name}", kept, query)
-
-        return work
+    def _profile(self, file: Path, query: dict[str, str]) -> None:
+        with file.open("wb") as kept:
+            self._client.download(f"/debug/pprof/{file.stem}", kept, query)
 
 
 def _save_journal(file: Path, since_s: float) -> None:
@@ -284,7 +275,7 @@ Usage: proconsul debug [options]
   and members, and with profiles if it has enable_debug or ACLs. The archive helps to
   find the cause of a problem. With ACLs this needs a token with operator:read.
 
-  For two minutes, into a new file in the current directory:
+  For five minutes, into a new file in the current directory:
 
       $ proconsul debug
 

@@ -27,7 +27,7 @@ class Agent:
         return {"asked": path, **(query or {})}
 
     def lines(self, path: str, query: dict[str, str]) -> Iterator[str]:
-        assert (path, query) == ("/v1/agent/monitor", {"loglevel": "DEBUG"})
+        assert (path, query) == ("/v1/agent/monitor", {"loglevel": "TRACE"})
         yield "a line of the log"
 
     def download(self, path: str, out: Any, query: dict[str, str]) -> None:
@@ -75,10 +75,9 @@ def test_nothing_is_overwritten(tmp_path: Path) -> None:
 def test_the_archive_has_all_of_it(
     tmp_path: Path,
     profiles: bool,
-    monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    monkeypatch.setattr(debug, "GRACE_S", 0.0)
+    """Consul #10279, #10804, #12359, #17596."""
     one = capture(Agent(profiles=profiles), tmp_path)
     version = one.prepare()
     one._interval_s = one._duration_s = 0.3
@@ -86,8 +85,9 @@ def test_the_archive_has_all_of_it(
     assert [path.name for path in tmp_path.iterdir()] == ["kept.tar.gz"]
     with tarfile.open(tmp_path / "kept.tar.gz") as packed:
         names = {Path(name).name for name in packed.getnames()}
+        assert ("kept/profile.prof" in packed.getnames()) is profiles
         index = json.load(packed.extractfile("kept/index.json"))  # type: ignore[arg-type]
-    wanted = {"host.json", "ports.json", "agent.json", "cluster.json", "metrics.json"}
+    wanted = {"host.json", "ports.json", "agent.json", "members.json", "metrics.json"}
     traces = {"heap.prof", "goroutine.prof", "profile.prof", "trace.out"}
     assert names >= wanted
     assert bool(names & traces) is profiles
