@@ -36,6 +36,7 @@ PROXY = {
 def _start(agents: Agents, command: tuple[str, ...], path: Path, name: str) -> AgentProcess:
     agent = agents.make(command, name, node_name="vm", leave_on_terminate=False)
     agent.config |= {"data_dir": str(path / "data"), "enable_script_checks": True}
+    agent.config["enable_central_service_config"] = False  # it would need a server
     agent.start()
     until(partial(agent.get, "/v1/agent/self"))
     return agent

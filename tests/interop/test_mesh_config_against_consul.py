@@ -258,7 +258,7 @@ def test_intentions(pair: Pair) -> None:
             theirs[key]["Precedence"],
         )
     changes: tuple[Any, ...] = (
-        ixn("web", "db", "deny"), ixn("web", "db2"), ixn("*", "db"), {}, "", "{", {"Bogus": 1},
+        ixn("web", "db", "deny"), ixn("web2", "db"), ixn("*", "db"), {}, "", "{", {"Bogus": 1},
     )  # fmt: skip
     for change in changes:
         responses = [

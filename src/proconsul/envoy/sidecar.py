@@ -264,7 +264,7 @@ def _exposed(path: ExposePath, public: Bind, application: str, agent: str, has_i
     proxy = http_filter(f"exposed_path_filter_{name}_{path.listener_port}", protocol, listener.name)
     match = listener.filter_chains.add(filters=[proxy]).filter_chain_match
     # On a kernel without IPv6, Envoy rejects a listener that mentions such an address.
-    callers = {"127.0.0.0/8", agent} | ({"::1"} if ":" in host else set())
+    callers = {"127.0.0.0/8", agent} | ({"::1"} if ":" in bind.host else set())
     for caller in sorted(callers) if path.parsed_from_check else ():
         network = ipaddress.ip_network(caller)
         match.source_prefix_ranges.add(

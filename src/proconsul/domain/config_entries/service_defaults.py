@@ -89,8 +89,6 @@ class ServiceConfigEntry(ConfigEntry, frozen=True, gc=False):
 
     @override
     def problems(self) -> Iterator[str]:
-        if not self.name:
-            yield "Name is required"
         if self.name == WILDCARD:
             yield "service-defaults name must be the name of a service, and not a wildcard"
         yield from super().problems()

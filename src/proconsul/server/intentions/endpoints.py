@@ -183,10 +183,11 @@ class Intentions:
 
     def _updated(self, intention: ixn.Intention, authorizer: Authorizer) -> ixn.Intention:
         require(ixn.can_write(intention, authorizer))
-        _refuse_other_destination(self._existing(intention.id, "modify", authorizer), intention)
+        old = self._existing(intention.id, "modify", authorizer)
         intention.check_raw()
         intention = ixn.completed(intention.updated(self._context.unix_ns()))
         ixn.validate(intention)
+        _refuse_other_destination(old, intention)
         return ixn.with_hash(intention)
 
     def _existing(self, intention_id: str, verb: str, authorizer: Authorizer) -> ixn.Intention:
