@@ -51,6 +51,7 @@ _PREREQUISITES: dict[str, dict[str, Any]] = {
     f"{_S3}s3_kms_key": {f"{_S3}s3_enable_kms": True},
     "syslog_facility": {"enable_syslog": True},
     "tls.https.": _CERTIFICATE,
+    "tls.grpc.": _CERTIFICATE,
     "ui_config.metrics_proxy.": {"ui_config.metrics_proxy.add_headers[].name": "a"},
 }
 """The settings without which those with this prefix have no effect."""

@@ -163,6 +163,9 @@ def test_same_results(agents: Two, site: str, grpc_site: str) -> None:
         shown = _shown(agent)
         assert set(kinds) <= set(shown), set(kinds) - set(shown)
         assert {i: shown[i]["Status"] for i in SETTLED} == SETTLED
+        if agent.ours:  # as today's Consul does, we name the status
+            assert shown["grpc-bad"]["Output"].endswith("/bad serving status: NOT_SERVING")
+            shown["grpc-bad"]["Output"] = "gRPC application didn't report service healthy"
         # Go and Python say differently that there is no socket.
         shown["docker"] = {key: shown["docker"][key] for key in ("Status", "Type")}
         return shown

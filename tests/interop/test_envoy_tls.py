@@ -13,8 +13,10 @@ from pathlib import Path
 import pytest
 from agent_support import OURS, AgentProcess, Agents, until
 from envoy_support import envoy_binary
+from tls_shapes import Shape, write_files
 
-from proconsul.testing.certs import CertificateFiles, TestAuthority
+from proconsul.net import trust
+from proconsul.testing.certs import CertificateFiles
 from proconsul.testing.ports import free_port
 
 pytestmark = pytest.mark.peer
@@ -22,7 +24,9 @@ pytestmark = pytest.mark.peer
 
 @pytest.fixture
 def files(tmp_path: Path) -> CertificateFiles:
-    return TestAuthority(tmp_path).server("s1", "dc1")
+    """The CA file has only the issuing CA, and comments that are not UTF-8."""
+    written = write_files(Shape(depth=1, trusted="issuer", text="comments"), tmp_path)
+    return CertificateFiles(ca=written.ca_file, certificate=written.cert_file, key=written.key_file)
 
 
 @pytest.fixture
@@ -30,8 +34,9 @@ def agent(tmp_path: Path, files: CertificateFiles) -> Iterator[AgentProcess]:
     agents = Agents(tmp_path / "agents")
     try:
         yield agents.server(
-            OURS, "s1", ports={"dns": -1, "https": 8501, "grpc": 8502}, connect={"enabled": True},
+            OURS, "s1", ports={"dns": -1, "https": 8501}, connect={"enabled": True},
             ca_file=files.ca, cert_file=files.certificate, key_file=files.key,
+            tls={"grpc": {"verify_incoming": True}},
         )  # fmt: skip
     finally:
         agents.close()
@@ -44,6 +49,7 @@ def test_connect_envoy_finds_the_agents_tls(
     port = free_port(agent.address)
     env = {k: v for k, v in os.environ.items() if not k.startswith("CONSUL_")}
     env |= {"CONSUL_HTTP_ADDR": f"{agent.address}:8500", "CONSUL_CACERT": files.ca}
+    env |= {"CONSUL_CLIENT_CERT": files.certificate, "CONSUL_CLIENT_KEY": files.key}
     argv = [
         *(*OURS, "connect", "envoy", "-gateway=mesh", "-register"),
         *("-address", f"{agent.address}:{port}", "-envoy-binary", envoy_binary()),
@@ -57,12 +63,13 @@ def test_connect_envoy_finds_the_agents_tls(
     finally:
         process.kill()
         process.wait()
-    context = ssl.create_default_context(cafile=files.ca)
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # the certificates have no key IDs
+    context = trust.client_context(trust.read_authorities(files.ca))
     with (
-        socket.create_connection((agent.address, 8502), 5) as connection,
+        socket.create_connection((agent.address, 8503), 5) as connection,
         context.wrap_socket(connection, server_hostname="server.dc1.consul") as secured,
     ):
         assert secured.getpeercert()
+        with pytest.raises(ssl.SSLError, match="certificate required"):
+            secured.recv(1)
     about = json.loads(agent.request("GET", "/v1/agent/self")[2])
-    assert about["xDS"]["Ports"] == {"Plaintext": -1, "TLS": 8502}
+    assert about["xDS"]["Ports"] == {"Plaintext": -1, "TLS": 8503}

@@ -38,14 +38,14 @@ def test_all_ports_show_it(tmp_path: Path) -> None:
             verify_outgoing=True, ports={"dns": -1, "https": 8501},
         )  # fmt: skip
         ready(agent)
-        until(lambda: "certificate in use: use=HTTPS and gRPC" in agent.log())
+        until(lambda: "certificate in use: use=gRPC" in agent.log())
         assert [_shown(agent.address, port, renewed) for port in (8300, 8501)] == [before] * 2
         for old, new in ((files.certificate, renewed.certificate), (files.key, renewed.key)):
             shutil.copy(new, old)
         assert agent.cli(OURS, "reload")[0] == 0
-        assert [_shown(agent.address, port, renewed) for port in (8300, 8501)] == [after] * 2
-        until(lambda: agent.log().count("certificate in use: ") >= 4)
-        for use in ("agent TLS", "HTTPS and gRPC"):
+        assert [_shown(agent.address, port, renewed) for port in (8300, 8501, 8503)] == [after] * 3
+        until(lambda: agent.log().count("certificate in use: ") >= 6)
+        for use in ("agent TLS", "HTTPS", "gRPC"):
             lines = [x for x in agent.log().splitlines() if f"certificate in use: use={use}" in x]
             assert len(lines) == 2, lines
             assert "CN=renewed.server.dc1.consul" in lines[1], lines

@@ -10,7 +10,7 @@ from msgspec import Struct, field
 
 from proconsul.acl.settings import AclSettings
 from proconsul.agent.cache import CacheOptions
-from proconsul.agent.checks.probes import AgentTls, GrpcProbe
+from proconsul.agent.checks.probes import AgentTls
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.pools import GossipSettings
 from proconsul.domain.catalog import Locality
@@ -34,7 +34,6 @@ class AgentSettings(Section, frozen=True):
     data_dir: Path | None = None
     grpc_port: int = -1
     grpc_tls_port: int = -1
-    """The port at which gRPC speaks TLS; it may be `grpc_port` itself."""
     anti_entropy_s: float = defaults.ANTI_ENTROPY_S
     check_update_interval_s: float = defaults.CHECK_UPDATE_INTERVAL_S
     check_output_max: int = defaults.CHECK_OUTPUT_MAX
@@ -48,7 +47,6 @@ class AgentSettings(Section, frozen=True):
     expose_ports: tuple[int, int] = (defaults.EXPOSE_PORT_MIN, defaults.EXPOSE_PORT_MAX)
     """The first and last port at which sidecars accept the agent's checks."""
     check_tls: AgentTls | None = None
-    grpc_probe: GrpcProbe | None = None
     deregister_after_min_s: float = 60.0
     check_reap_s: float = 30.0
     coordinate_min_s: float = defaults.COORDINATE_MIN_S

@@ -39,7 +39,7 @@ def self_view(
     }
     tls = settings.grpc_tls_port
     if settings.grpc_port > 0 or tls > 0:
-        plain = -1 if settings.grpc_port == tls else settings.grpc_port
+        plain = settings.grpc_port
         info["xDS"] = {
             "SupportedProxies": {"envoy": ["1.40.0"]},
             "Port": tls if tls > 0 else plain,

@@ -120,9 +120,9 @@ class _Process:
         config = self._config
         self._tokens.load(build.agent_tokens(config), self._tokens.read())
         settings = build.agent_settings(config)
-        agent = Agent(
-            settings, self._metrics, self._core(settings.identity), self._tokens, self._reload
-        )
+        core = self._core(settings.identity)
+        settings = replace(settings, check_tls=build.check_tls(config, core.tls))
+        agent = Agent(settings, self._metrics, core, self._tokens, self._reload)
         self._agent = agent
         self._handle_signals()
         try:
@@ -224,8 +224,10 @@ class _Process:
         config = self._config
         plans = watch_plans(config)
         if config.addresses.https or config.addresses.grpc_tls:
-            self._secure = SecurePorts(config.tls_https, self._automatic)
-            agent.certificates.uses.append(self._secure.use())
+            https = config.tls_https if config.addresses.https else None
+            grpc = config.tls_grpc if config.addresses.grpc_tls else None
+            self._secure = SecurePorts(https, self._automatic, grpc)
+            agent.certificates.uses.extend(self._secure.uses())
             _ = self._scope.spawn("certificates", agent.certificates.look())
         self._http = HttpInterface(agent, config, self._secure, self._scope, self._audit)
         ready = self._scope.spawn("readiness", self._join_until_ready(agent))
@@ -366,7 +368,7 @@ class _Process:
         if core.tls is not None:
             core.tls.reload(build.tls_config(new))
         if self._secure is not None:
-            self._secure.reload(new.tls_https)
+            self._secure.reload(new.tls_https, new.tls_grpc)
         logs.set_level(new.log.level)
         if self._http is not None:
             self._http.reload(new)

@@ -19,7 +19,7 @@ _Seen = dict[Path, tuple[int, int, int]]
 
 def _seen(config: AgentConfig) -> _Seen:
     """Time, size and inode of all files that a reload reads. A new version of a file changes one of them."""
-    tls = (config.tls, config.tls_https)
+    tls = (config.tls, config.tls_https, config.tls_grpc)
     paths = [
         *configuration_paths(config.argv),
         *(path for of in tls for path in (of.ca_file, of.ca_path, of.cert_file, of.key_file)),

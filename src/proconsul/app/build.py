@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ssl
 from collections.abc import Callable
 from pathlib import Path
 
@@ -24,7 +23,6 @@ from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.raft.core.types import Config as RaftConfig
 from proconsul.rpc.blocking import BlockingLimits
 from proconsul.rpc.limits import Rates
-from proconsul.runtime.workers import load
 from proconsul.server.config import ServerConfig
 from proconsul.util import defaults
 
@@ -191,7 +189,7 @@ def agent_settings(config: AgentConfig) -> AgentSettings:
         locality=Locality(**config.locality) if any(config.locality.values()) else None,
         data_dir=data_dir(config),
         grpc_port=config.ports.grpc,
-        grpc_tls_port=_grpc_tls_port(config),
+        grpc_tls_port=config.ports.grpc_tls,
         sidecar_ports=(config.ports.sidecar_min_port, config.ports.sidecar_max_port),
         expose_ports=(config.ports.expose_min_port, config.ports.expose_max_port),
         anti_entropy_s=config.ae_interval_s,
@@ -200,8 +198,6 @@ def agent_settings(config: AgentConfig) -> AgentSettings:
         discard_check_output=checks.discard_output,
         remote_scripts=checks.enable_script_checks,
         local_scripts=checks.enable_local_script_checks,
-        check_tls=_check_tls(config),
-        grpc_probe=_grpc_probe,
         deregister_after_min_s=checks.deregister_interval_min_s,
         check_reap_s=checks.reap_interval_s,
         coordinate_min_s=config.sync_coordinate_interval_min_s,
@@ -214,28 +210,12 @@ def agent_settings(config: AgentConfig) -> AgentSettings:
     )
 
 
-def _check_tls(config: AgentConfig) -> AgentTls | None:
+def check_tls(config: AgentConfig, contexts: TlsContexts | None) -> AgentTls | None:
     """The agent's own certificates for its checks; None if checks do not show them."""
     if not config.checks.use_agent_tls:
         return None
-    contexts = TlsContexts(tls_config(config))
-
-    def context(verify: bool, alpn: str = "") -> ssl.SSLContext:
-        found = contexts.client(verify=verify, alpn=alpn or None)
-        found.check_hostname = verify
-        return found
-
-    return AgentTls(context, config.tls.server_name or config.node_name)
-
-
-async def _grpc_probe(
-    target: str, timeout_s: float, use_tls: bool, skip_verify: bool, server_name: str
-) -> None:
-    """Loads gRPC with the first check that needs it, because it is large."""
-    await load("proconsul.interfaces.xds.health_probe")
-    from proconsul.interfaces.xds.health_probe import probe
-
-    await probe(target, timeout_s, use_tls, skip_verify, server_name)
+    contexts = contexts or TlsContexts(tls_config(config))
+    return AgentTls(contexts.for_checks, config.tls.server_name or config.node_name)
 
 
 def request_limits(config: AgentConfig) -> Rates:
@@ -251,8 +231,3 @@ def definitions(
     services = [decode_service_definition(dict(body)) for body in config.service_definitions]
     checks = [decode_struct(dict(body), CheckDefinition) for body in config.check_definitions]
     return services, checks
-
-
-def _grpc_tls_port(config: AgentConfig) -> int:
-    ports = config.ports
-    return ports.grpc if ports.https > 0 and ports.grpc_tls <= 0 else ports.grpc_tls

@@ -1,20 +1,17 @@
-"""The certificate that an agent shows to people and proxies: at its HTTPS port, and for gRPC.
+"""The TLS of the HTTPS port and of `ports.grpc_tls`. Each has its own certificate, CAs and settings.
 
-Ports between agents have contexts of their own (`net.tls_config`). As in Consul 1.8, `ports.grpc`
-speaks TLS wherever HTTPS is on. Later versions have `ports.grpc_tls` beside it; with that one set,
-`ports.grpc` is plain as it is there. Unix sockets are always plain: nothing can listen in on them.
+Ports between agents have contexts of their own (`net.tls_config`).
 """
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import ssl
-from pathlib import Path
+from functools import partial
 
 from proconsul.agent.certificates import AGENT_METRIC, RENEW_FILES, Use
 from proconsul.agent.mesh.auto_encrypt import AutoEncrypt
-from proconsul.config.model import AgentConfig, ListenAddress, Tls
+from proconsul.config.model import Tls
 from proconsul.config.tls import openssl_ciphers
 from proconsul.net import trust
 from proconsul.net.http.tls_listener import ALPN
@@ -23,14 +20,7 @@ from proconsul.util.errors import ConfigError
 
 log = logging.getLogger("proconsul.agent")
 
-
-def grpc_addresses(config: AgentConfig) -> tuple[list[ListenAddress], list[ListenAddress]]:
-    """The addresses at which gRPC speaks plain text, and those at which it speaks TLS."""
-    plain, secure = list(config.addresses.grpc), list(config.addresses.grpc_tls)
-    if config.addresses.https and not secure:
-        secure = [address for address in plain if not isinstance(address, str)]
-        plain = [address for address in plain if isinstance(address, str)]
-    return plain, secure
+_HTTPS, _GRPC = "HTTPS", "gRPC"
 
 
 def https_context(tls: Tls, auto: AutoTls | None = None) -> ssl.SSLContext:
@@ -46,61 +36,68 @@ def https_context(tls: Tls, auto: AutoTls | None = None) -> ssl.SSLContext:
     context.minimum_version = VERSIONS[tls.min_version]
     if ciphers := openssl_ciphers(tls.cipher_suites):
         context.set_ciphers(ciphers)
-    if tls.has_certificate:
-        trust.load_pair(context, *trust.read_pair(tls.cert_file, tls.key_file))
-    else:
-        trust.load_pair(context, auto.cert_pem, auto.key_pem)
+    trust.load_pair(context, *_pair(tls, auto))
+    return context
+
+
+def grpc_context(tls: Tls, auto: AutoTls | None = None) -> ssl.SSLContext:
+    """TLS of `ports.grpc_tls`. Raises `ConfigError`."""
+    context = https_context(tls, auto)
+    context.set_alpn_protocols(["h2"])
+    context.options |= ssl.OP_NO_RENEGOTIATION
     return context
 
 
 class SecurePorts:
-    """The certificate of the configuration's files, or else the one that AutoEncrypt got."""
+    """Each port presents the certificate of its files, or else the one that AutoEncrypt got."""
 
-    def __init__(self, tls: Tls, automatic: AutoEncrypt | None) -> None:
-        """Raises `ConfigError`."""
+    def __init__(
+        self, https: Tls | None, automatic: AutoEncrypt | None, grpc: Tls | None = None
+    ) -> None:
+        """A closed port has no settings. Raises `ConfigError`."""
         self._automatic = automatic
-        self.reloaded = asyncio.Event()
-        """Set whenever the certificate may have changed. The gRPC server clears it."""
-        self.reload(tls)
+        self._load({name: tls for name, tls in ((_HTTPS, https), (_GRPC, grpc)) if tls})
         if automatic is not None:
             automatic.on_change = lambda _: self.renewed()
 
     def https(self) -> ssl.SSLContext:
         """For HTTPS connections made from now on."""
-        return self._https
+        return self._contexts[_HTTPS]
 
-    def certificate(self) -> tuple[bytes, bytes]:
-        """Certificate chain and key in PEM, for gRPC connections made from now on."""
-        return self._pair
+    def grpc(self) -> ssl.SSLContext:
+        """For gRPC connections made from now on."""
+        return self._contexts[_GRPC]
 
-    def use(self) -> Use:
-        """Lets the agent warn before this certificate ends."""
-        return Use(
-            "HTTPS and gRPC",
-            AGENT_METRIC,
-            RENEW_FILES,
-            lambda: self._pair[0].decode("ascii", "replace"),
-        )
+    def uses(self) -> list[Use]:
+        """Lets the agent warn before these certificates expire."""
 
-    def reload(self, tls: Tls) -> None:
-        """Read the files again. If that fails, it raises `ConfigError` and changes nothing."""
-        https = https_context(tls, self._automatic.shown if self._automatic else None)
-        pair = self._read(tls)
-        self._tls, self._https, self._pair = tls, https, pair
-        self.reloaded.set()
+        def chain(name: str) -> str:
+            return self._chains[name]
+
+        return [Use(name, AGENT_METRIC, RENEW_FILES, partial(chain, name)) for name in self._chains]
+
+    def reload(self, https: Tls, grpc: Tls) -> None:
+        """Reads the files again. If that fails, it raises `ConfigError` and changes nothing."""
+        self._load({name: https if name == _HTTPS else grpc for name in self._settings})
 
     def renewed(self) -> None:
         """Uses the certificate that the agent has got from its servers. Logs errors."""
         try:
-            self.reload(self._tls)
+            self._load(self._settings)
         except ConfigError as error:
             log.error("HTTPS and gRPC go on with the certificate that they have: %s", error)
 
-    def _read(self, tls: Tls) -> tuple[bytes, bytes]:
-        if tls.has_certificate or self._automatic is None:
-            try:
-                return Path(tls.cert_file).read_bytes(), Path(tls.key_file).read_bytes()
-            except OSError as error:
-                raise ConfigError(f"cert_file or key_file cannot be read: {error}") from error
-        shown = self._automatic.shown
-        return shown.cert_pem.encode(), shown.key_pem.encode()
+    def _load(self, settings: dict[str, Tls]) -> None:
+        auto = self._automatic.shown if self._automatic else None
+        contexts: dict[str, ssl.SSLContext] = {}
+        chains: dict[str, str] = {}
+        for name, tls in settings.items():
+            contexts[name] = (https_context if name == _HTTPS else grpc_context)(tls, auto)
+            chains[name], _ = _pair(tls, auto or AutoTls())
+        self._settings, self._contexts, self._chains = settings, contexts, chains
+
+
+def _pair(tls: Tls, auto: AutoTls) -> tuple[str, str]:
+    if tls.has_certificate:
+        return trust.read_pair(tls.cert_file, tls.key_file)
+    return auto.cert_pem, auto.key_pem

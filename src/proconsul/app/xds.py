@@ -4,20 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from contextlib import aclosing
 from functools import partial
 from typing import TYPE_CHECKING
 
 from proconsul.agent.agent import Agent
-from proconsul.app.secure_ports import SecurePorts, grpc_addresses
+from proconsul.app.secure_ports import SecurePorts
 from proconsul.config.model import AgentConfig, ListenAddress
+from proconsul.interfaces.xds.tls_relay import TlsRelay
 from proconsul.runtime.scope import TaskScope
 from proconsul.runtime.workers import load
 from proconsul.util.address import host_port
+from proconsul.util.errors import ConfigError
 
 if TYPE_CHECKING:
     from proconsul.agent.proxies.source import ProxySource
     from proconsul.audit.calls import RpcAudit
-    from proconsul.interfaces.xds.server import XdsConfig, XdsServer
+    from proconsul.interfaces.xds.server import XdsConfig
 
 log = logging.getLogger("proconsul.agent")
 
@@ -31,14 +34,41 @@ async def serve_xds(
 ) -> None:
     """Serve until the agent has ended.
 
-    gRPC takes tens of MB, so it is loaded only when the first proxy is registered.
+    gRPC takes tens of MB, so it is loaded only for the first proxy, or the first request with TLS.
     """
-    await _first_proxy(agent)
+    if secure is None or not config.addresses.grpc_tls:
+        await _until_wanted(agent, asyncio.Event())
+        await _serve(agent, config, None, ended, audit)
+        return
+    async with aclosing(TlsRelay(secure.grpc)) as relay:
+        await _listen(relay, config)
+        await _until_wanted(agent, relay.wanted)
+        await _serve(agent, config, relay, ended, audit)
+
+
+async def _listen(relay: TlsRelay, config: AgentConfig) -> None:
+    for address in config.addresses.grpc_tls:
+        try:
+            await relay.listen(address)
+        except OSError as error:
+            problem = f"cannot serve gRPC on {_bind(address)}: {error}; change ports.grpc_tls"
+            if config.grpc_tls_is_explicit:
+                raise ConfigError(problem) from error
+            log.warning("%s", problem)
+
+
+async def _serve(
+    agent: Agent,
+    config: AgentConfig,
+    relay: TlsRelay | None,
+    ended: asyncio.Event,
+    audit: RpcAudit | None,
+) -> None:
     await load("proconsul.interfaces.xds.server")
     await load("proconsul.agent.proxies.source")
     from proconsul.interfaces.xds.server import XdsServer
 
-    settings = _settings(config, secure)
+    settings = _settings(config, relay)
     async with TaskScope("proxies") as scope:
         source = _source(agent, config, scope)
         _ = scope.supervise("standby", source.run)
@@ -50,23 +80,12 @@ async def serve_xds(
 
             server.shared.on_decision = partial(record_proxy, audit.log)
         await server.start()
-        addresses = ", ".join([*settings.binds, *settings.tls_binds])
-        log.info("Started gRPC server: addresses=%s tls=%s", addresses, bool(settings.tls_binds))
+        addresses = ", ".join([*settings.binds, *map(_bind, config.addresses.grpc_tls)])
+        log.info("Started gRPC server: addresses=%s tls=%s", addresses, relay is not None)
         try:
-            async with TaskScope("certificate") as renewals:
-                if secure is not None:
-                    _ = renewals.supervise("renewals", partial(_renew, server, secure))
-                await ended.wait()
+            await ended.wait()
         finally:
             await server.stop()
-
-
-async def _renew(server: XdsServer, secure: SecurePorts) -> None:
-    """Gives the server each new certificate. If that fails, the supervisor calls this again."""
-    while True:
-        secure.reloaded.clear()
-        await server.renew(secure.certificate())
-        await secure.reloaded.wait()
 
 
 def _source(agent: Agent, config: AgentConfig, scope: TaskScope) -> ProxySource:
@@ -89,18 +108,23 @@ def _source(agent: Agent, config: AgentConfig, scope: TaskScope) -> ProxySource:
     )
 
 
-def _settings(config: AgentConfig, secure: SecurePorts | None) -> XdsConfig:
+def _settings(config: AgentConfig, relay: TlsRelay | None) -> XdsConfig:
     from proconsul.interfaces.xds.server import XdsConfig
 
-    plain, encrypted = grpc_addresses(config)
     return XdsConfig(
-        binds=[_bind(address) for address in plain],
-        tls_binds=[_bind(address) for address in encrypted],
-        certificate=secure.certificate() if secure is not None else None,
+        binds=[_bind(address) for address in config.addresses.grpc],
+        tls=relay,
         acls=config.acl.enabled,
         keepalive_interval_s=config.grpc_keepalive_interval_s,
         keepalive_timeout_s=config.grpc_keepalive_timeout_s,
     )
+
+
+async def _until_wanted(agent: Agent, wanted: asyncio.Event) -> None:
+    """Returns once `wanted` is set, or a proxy or gateway is registered."""
+    async with TaskScope("xds/waiting") as scope:
+        waiters = scope.spawn("proxy", _first_proxy(agent)), scope.spawn("request", wanted.wait())
+        await asyncio.wait(waiters, return_when=asyncio.FIRST_COMPLETED)
 
 
 async def _first_proxy(agent: Agent) -> None:

@@ -37,6 +37,7 @@ from proconsul.config.definitions import (
 )
 from proconsul.config.merge import Merged, merge
 from proconsul.util import defaults
+from proconsul.util.defaults import GRPC_TLS_PORT
 from proconsul.util.naming import go_name
 from proconsul.util.section import Section
 
@@ -102,11 +103,20 @@ class Builder:
     def build(self) -> model.AgentConfig:
         """Builds the configuration. Raises SettingError for values that cannot be converted."""
         get = self._m.get
-        tls_https = agent_ca.with_files(tls.for_clients(self._m, self._warnings), self._m)
+        tls_https = agent_ca.with_files(tls.of_port(self._m, "https"), self._m)
+        tls_grpc = agent_ca.with_files(tls.of_port(self._m, "grpc"), self._m)
         automatic = auto_encrypt.build(get("auto_encrypt", {}), self._warnings)
         ports = self._ports()
-        if not tls_https.has_certificate and not automatic.tls:
-            ports = self._without_tls(ports)
+        grpc_tls_is_explicit = bool(self._m.origin("ports.grpc_tls"))
+        if (
+            get("server")
+            and tls_grpc.has_certificate
+            and ports.grpc < 0
+            and not grpc_tls_is_explicit
+        ):
+            ports = replace(ports, grpc_tls=GRPC_TLS_PORT)
+        if not automatic.tls:
+            ports = self._without_tls(ports, https=tls_https, grpc_tls=tls_grpc)
         addresses = AddressBuilder(self._m, ports, self._interfaces)
         datacenter = get("datacenter", "").lower()
         server = get("server")
@@ -119,7 +129,7 @@ class Builder:
         primary = get("primary_datacenter", "") or get("acl_datacenter", "")
         ui_dir = self._either("ui_config.dir", "ui_dir")
         ui_path = self._either("ui_config.content_path", "ui_content_path") or "ui"
-        return section(
+        config = section(
             model.AgentConfig,
             get,
             node_name=(get("node_name") or self._hostname()).strip(),
@@ -155,6 +165,8 @@ class Builder:
             gossip_wan=section(model.GossipTuning, get("gossip_wan").get),
             tls=agent_ca.between_agents(tls.between_agents(self._m), self._m),
             tls_https=tls_https,
+            tls_grpc=tls_grpc,
+            grpc_tls_is_explicit=grpc_tls_is_explicit,
             encrypt=self._encryption(),
             connect=self._connect(),
             auto_config=auto_config.build(self._m),
@@ -185,6 +197,7 @@ class Builder:
             ),
             central_service_config=get("enable_central_service_config"),
         )
+        return tls.with_legacy_grpc(config, self._m, self._warnings)
 
     def _service(self, tree: Tree) -> dict[str, Any]:
         source = self._m.origin("services")
@@ -210,12 +223,16 @@ class Builder:
                 )
         return model.Ports(**values)
 
-    def _without_tls(self, ports: model.Ports) -> model.Ports:
+    def _without_tls(self, ports: model.Ports, **settings: model.Tls) -> model.Ports:
         """Disables ports that would refuse every connection because there is no certificate.
 
         Programs with Consul's Go test kit always set `ports.https`, but never a certificate.
         """
-        given = [name for name in ("https", "grpc_tls") if getattr(ports, name) > 0]
+        given = [
+            name
+            for name in settings
+            if getattr(ports, name) > 0 and not settings[name].has_certificate
+        ]
         for name in given:
             self._warnings.append(
                 f"ports.{name} = {getattr(ports, name)} is not served: there is no certificate."

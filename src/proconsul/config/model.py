@@ -453,7 +453,9 @@ class AgentConfig(Section, frozen=True, kw_only=True):
     tls: Tls
     """TLS between agents."""
     tls_https: Tls
-    """TLS for the HTTPS and gRPC ports. Unless they have their own settings, they use the same files."""
+    tls_grpc: Tls
+    grpc_tls_is_explicit: bool
+    """False if `ports.grpc_tls` has its default. The agent then does without the port if it is taken."""
     encrypt: Encryption
     connect: Connect
     auto_config: AutoConfigSection

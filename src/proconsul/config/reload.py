@@ -26,6 +26,7 @@ _RELOADABLE = frozenset(
         "snapshot_agent",
         "tls",
         "tls_https",
+        "tls_grpc",
         "ui_metrics",
         "watches",
         *(f"dns.{name}" for name in Dns.__struct_fields__ if name not in {"domain", "alt_domain"}),

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from functools import partial
+from ipaddress import ip_address
 from typing import Any, Literal
 
 from msgspec.structs import replace
@@ -31,12 +32,14 @@ _KNOWN_VERSIONS = ("tls10", "tls11", "tls12", "tls13")
 def _spelling(merged: Merged, port: Port, name: str) -> str:
     """Returns the key that sets `name` for a port, as the user wrote it."""
     paths = (f"tls.{port}.{name}", f"tls.defaults.{name}", name)
+    if (port, name) == ("grpc", "verify_incoming") and merged.origin(name):
+        return paths[0]  # the old key never applied to gRPC, and also turns the default off there
     return next((path for path in paths if merged.origin(path)), name)
 
 
 def between_agents(merged: Merged) -> model.Tls:
     """Returns the settings of the server port, and of connections to other agents."""
-    tls = _of_port(merged, "internal_rpc")
+    tls = of_port(merged, "internal_rpc")
     hostname = _get(merged, "internal_rpc", "verify_server_hostname", False)
     return replace(
         tls,
@@ -46,30 +49,33 @@ def between_agents(merged: Merged) -> model.Tls:
     )
 
 
-def for_clients(merged: Merged, warnings: list[str]) -> model.Tls:
-    """Returns the settings of the HTTPS and gRPC ports, which use the same certificate."""
-    https, grpc = _of_port(merged, "https"), _of_port(merged, "grpc")
-    if not https.has_certificate:
-        https = replace(https, cert_file=grpc.cert_file, key_file=grpc.key_file)
-    elif merged.get("ports.grpc_tls") > 0 and grpc.cert_file not in ("", https.cert_file):
-        warnings.append(
-            f"ports.grpc_tls shows the certificate of HTTPS, {https.cert_file}, not {grpc.cert_file}"
-        )
-    if merged.get("tls.grpc.verify_incoming", merged.get("tls.defaults.verify_incoming")) and (
-        merged.get("ports.grpc_tls") > 0
-    ):
-        warnings.append(
-            "verify_incoming has no effect on ports.grpc_tls: proxies need an ACL token there, not a"
-            " certificate"
-        )
-    return https
+def with_legacy_grpc(
+    config: model.AgentConfig, merged: Merged, warnings: list[str]
+) -> model.AgentConfig:
+    """Reads `ports.grpc` as `ports.grpc_tls` in a file that only Consul before 1.14 accepts.
+
+    There, the port has TLS beside `ports.https`, and running Envoys depend on that.
+    """
+    addresses, ports = config.addresses, config.ports
+    sockets = tuple(address for address in addresses.grpc if isinstance(address, str))
+    tcp = tuple(address for address in addresses.grpc if address not in sockets)
+    if config.grpc_tls_is_explicit or not (tcp and addresses.https and merged.get("cert_file")):
+        return config
+    warnings.append("ports.grpc has TLS, as before Consul 1.14. Rename it to ports.grpc_tls")
+    return replace(
+        config,
+        ports=replace(ports, grpc=-1, grpc_tls=ports.grpc),
+        addresses=replace(addresses, grpc=sockets, grpc_tls=tcp),
+        grpc_tls_is_explicit=True,
+    )
 
 
 def _get(merged: Merged, port: Port, name: str, default: Any) -> Any:
     return merged.get(_spelling(merged, port, name), default)
 
 
-def _of_port(merged: Merged, port: Port) -> model.Tls:
+def of_port(merged: Merged, port: Port) -> model.Tls:
+    """Returns the settings with which a port accepts connections."""
     version = _get(merged, port, "tls_min_version", "") or defaults.TLS_MIN_VERSION
     own = merged.get(f"tls.{port}.verify_incoming")
     old = _OLD_VERIFY_INCOMING.get(port, "")
@@ -99,7 +105,7 @@ def check(
     `refuse_here` is for problems of this machine.
     """
     ports: tuple[tuple[Port, model.Tls], ...] = (
-        ("internal_rpc", config.tls), ("https", config.tls_https),
+        ("internal_rpc", config.tls), ("https", config.tls_https), ("grpc", config.tls_grpc),
     )  # fmt: skip
     for port, tls in ports:
         _check_port(config, tls, partial(_spelling, merged, port), refuse)
@@ -116,6 +122,37 @@ def check(
             bool(path) and not os.access(path, os.R_OK), key,
             f"{name}: cannot read {path}", remedy,
         )  # fmt: skip
+
+
+def check_grpc(
+    config: model.AgentConfig, merged: Merged, refuse: Callable[..., None], warnings: list[str]
+) -> None:
+    """Reports gRPC ports that protect the keys of services less than the operator may expect.
+
+    Before Consul 1.14, `ports.grpc` had TLS beside `ports.https`, or with a certificate in `tls {}`.
+    """
+    addresses, tls = config.addresses, config.tls_grpc
+    is_plain = any(not isinstance(address, str) for address in addresses.grpc)
+    had_tls = merged.get("tls.grpc.cert_file", merged.get("tls.defaults.cert_file"))
+    is_automatic = config.auto_encrypt.tls and merged.get("tls.grpc.use_auto_cert")
+    refuse(
+        is_plain and bool(had_tls or is_automatic) and not config.grpc_tls_is_explicit, "ports.grpc",
+        "the `ports.grpc` listener no longer supports TLS",
+        "Rename it to ports.grpc_tls to keep TLS, or set ports.grpc_tls = -1 to accept plaintext",
+    )  # fmt: skip
+    if is_plain and (tls.verify_incoming or (addresses.https and not addresses.grpc_tls)):
+        warnings.append(
+            "ports.grpc sends the keys of services in plaintext, and verifies no certificates."
+            " Use ports.grpc_tls instead, unless only this machine can reach it"
+        )
+    hosts = [address[0] for address in addresses.grpc_tls if not isinstance(address, str)]
+    is_public = not all(ip_address(host).is_loopback for host in hosts)
+    is_guarded = tls.verify_incoming or (config.acl.enabled and config.acl.default_policy == "deny")
+    if is_public and not is_guarded and not config.grpc_tls_is_explicit:
+        warnings.append(
+            f"Servers open port {config.ports.grpc_tls}, where any client gets the keys of this agent's"
+            " proxies. Set tls.grpc.verify_incoming = true, or ports.grpc_tls = -1"
+        )
 
 
 def _check_port(

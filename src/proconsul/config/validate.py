@@ -185,6 +185,7 @@ class _Rules:
         auto_encrypt.check(self.c, self.refuse)
         self._warnings.extend(auto_encrypt.warnings(self.c))
         tls.check(self.c, self._m, self.refuse, self.refuse_here)
+        tls.check_grpc(self.c, self._m, self.refuse, self._warnings)
 
     def federation(self) -> None:
         c = self.c

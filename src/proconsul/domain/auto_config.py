@@ -13,7 +13,8 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.errors import DomainError
 
 TOKEN_DESCRIPTION = 'Auto Config Token for Node "{}"'
-_NODE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
+_NODE = re.compile(r"[\w.:@/=,#%&~!-]{1,128}")
+"""It has no quotes, spaces, brackets or quantifiers: an assertion may put it into a regular expression."""
 
 
 def introduced_node(token: ACLToken | None) -> str:
@@ -33,7 +34,7 @@ class IntroRules(Struct, frozen=True):
     def assertions_for(self, node: str) -> list[str]:
         """Returns filter expressions that must all match. Raises `DomainError`."""
         if not _NODE.fullmatch(node):  # it could change an expression's meaning (CVE-2021-41803)
-            raise DomainError("auto_config needs a node_name of letters, digits, '-', '_' and '.'")
+            raise DomainError("auto_config needs a node_name of letters, digits and -_.:@/=,#%&~!")
         variables = {"node": node.lower(), "segment": "", "partition": "default"}
         return [interpolate(assertion, variables) for assertion in self.assertions]
 

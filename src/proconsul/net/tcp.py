@@ -75,8 +75,9 @@ class TcpStream(asyncio.BufferedProtocol):
         self._scheduler, self._context = running_scheduler(), copy_context()
         self._read_buffer = read_buffer()
         name = transport.get_extra_info("peername")
-        self._peer = PeerInfo((str(name[0]), int(name[1])) if name else ("", 0))
-        if (sock := transport.get_extra_info("socket")) is not None:
+        is_tcp = isinstance(name, tuple)  # and not a Unix socket
+        self._peer = PeerInfo((str(name[0]), int(name[1])) if is_tcp else ("", 0))
+        if is_tcp and (sock := transport.get_extra_info("socket")) is not None:
             _tune(sock)
         if self._on_connect is not None:
             self._on_connect(self)

@@ -58,6 +58,11 @@ class TcpServer:
             lambda: TcpStream(self._accepted), host, port, backlog=1024
         )
 
+    async def start_unix(self, path: str) -> None:
+        """Begins to listen on a Unix socket instead. Raises OSError."""
+        loop = asyncio.get_running_loop()
+        self._server = await loop.create_unix_server(lambda: TcpStream(self._accepted), path)
+
     def stop_listening(self) -> None:
         """Accepts no more connections. The present ones are still served."""
         if self._server is not None:

@@ -130,7 +130,7 @@ class TlsContexts:
             raise ConfigError("verify_outgoing set, and no CA certificate provided: set ca_file")
         loaded = _with_files(config)
         _refuse_expired(loaded, self._loaded.cert_pem)
-        probe = _build(loaded, ssl.PROTOCOL_TLS_SERVER, verify=config.has_ca)
+        probe = _build(loaded, "server", verify=config.has_ca)
         del probe
         self._configured, self.config, self._loaded = configured, config, loaded
         self._contexts = {}
@@ -161,6 +161,10 @@ class TlsContexts:
         names = (alpn,) if alpn else ()
         return self._get("client", verify, names)
 
+    def for_checks(self, verify: bool, alpn: str = "") -> ssl.SSLContext:
+        """Returns a context that also verifies names. Without a CA of ours, it trusts the system's."""
+        return self._get("check", verify, (alpn,) if alpn else ())
+
     def server(self, *, client_certificate: bool, alpn: tuple[str, ...] = ()) -> ssl.SSLContext:
         """Returns a context for accepting. `client_certificate` requires one that our CA signed."""
         return self._get("server", client_certificate, alpn)
@@ -170,9 +174,8 @@ class TlsContexts:
         contexts = self._contexts  # a reload on another thread may replace the dictionary
         context = contexts.get(key)
         if context is None:
-            protocol = ssl.PROTOCOL_TLS_CLIENT if role == "client" else ssl.PROTOCOL_TLS_SERVER
             withdrawn = self._withdrawn  # read first, so that it is never newer than the roots
-            context = _build(self._loaded, protocol, verify=verify)
+            context = _build(self._loaded, role, verify=verify)
             context.__dict__["withdrawn"] = withdrawn
             if alpn:
                 context.set_alpn_protocols(list(alpn))
@@ -199,14 +202,16 @@ def requested_name(connection: ssl.SSLObject) -> str | None:
     return name if isinstance(name, str) else None
 
 
-def _build(config: TlsConfig, protocol: int, *, verify: bool) -> ssl.SSLContext:
-    if verify and not config.ca_pems:
+def _build(config: TlsConfig, role: str, *, verify: bool) -> ssl.SSLContext:
+    if verify and not config.ca_pems and role != "check":
         raise ConfigError("no CA certificate to verify peers with: set ca_file or ca_path")
-    if protocol == ssl.PROTOCOL_TLS_SERVER:
+    if role == "server":
         context = trust.server_context(config.ca_pems, verify=verify)
         context.num_tickets = 0
     else:
-        context = trust.client_context(config.ca_pems, verify=verify, check_name=False)
+        context = trust.client_context(
+            config.ca_pems or None, verify=verify, check_name=role == "check"
+        )
     try:
         context.minimum_version = VERSIONS[config.min_version]
     except KeyError:

@@ -17,6 +17,7 @@ import functools
 import os
 import re
 import ssl
+import time
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -127,12 +128,20 @@ def system_authorities() -> list[str]:
 
 
 def authorities_file(authorities: Iterable[str]) -> str:
-    """Returns the path of a trust store, for libraries that accept no context; "" without authorities."""
-    certificates = _blocks("\n".join(authorities), "CERTIFICATE")
+    """Returns the path of a trust store, for libraries that accept no context. It may be empty."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    certificates = _add(context, "\n".join(authorities))
+    # OpenSSL does not check the dates of an intermediate that a file marks as trusted
+    for fields, der in zip(context.get_ca_certs(), context.get_ca_certs(True), strict=True):
+        start, end = (
+            ssl.cert_time_to_seconds(str(fields[key])) for key in ("notBefore", "notAfter")
+        )
+        if not start <= time.time() <= end:
+            certificates = [other for other in certificates if other != der]
     text = "".join(
         _encode("TRUSTED CERTIFICATE", der + _TRUSTED_FOR_SERVERS) for der in certificates
     )
-    return _lasting_file(text)[0] if text else ""
+    return _lasting_file(text)[0]
 
 
 @functools.cache

@@ -1,4 +1,4 @@
-"""Which gRPC ports speak TLS, and what they and HTTPS show after a reload."""
+"""What HTTPS and gRPC present and trust after a reload."""
 
 from __future__ import annotations
 
@@ -6,35 +6,13 @@ import shutil
 import ssl
 from contextlib import suppress
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
 
 import pytest
 
-from proconsul.app.secure_ports import SecurePorts, grpc_addresses
+from proconsul.app.secure_ports import SecurePorts
 from proconsul.config.model import Tls
 from proconsul.testing.certs import CertificateFiles, TestAuthority
 from proconsul.util.errors import ConfigError
-
-AT, TLS_AT, SOCKET = ("127.0.0.1", 8502), ("127.0.0.1", 8503), "/run/grpc.sock"
-
-
-@pytest.mark.parametrize(
-    ("https", "grpc", "grpc_tls", "plain", "secure"),
-    [
-        ([], [AT], [], [AT], []),
-        ([("127.0.0.1", 8501)], [AT], [], [], [AT]),
-        ([("127.0.0.1", 8501)], [AT, SOCKET], [], [SOCKET], [AT]),
-        ([("127.0.0.1", 8501)], [AT], [TLS_AT], [AT], [TLS_AT]),
-        ([], [], [TLS_AT], [], [TLS_AT]),
-    ],
-)
-def test_grpc_speaks_tls_where_https_is_on_or_at_its_own_port(
-    https: list[Any], grpc: list[Any], grpc_tls: list[Any], plain: list[Any], secure: list[Any]
-) -> None:
-    addresses = SimpleNamespace(https=https, grpc=grpc, grpc_tls=grpc_tls)
-    config: Any = SimpleNamespace(addresses=addresses)
-    assert grpc_addresses(config) == (plain, secure)
 
 
 def test_a_reload_shows_renewed_files_or_leaves_all_as_it_was(tmp_path: Path) -> None:
@@ -42,17 +20,14 @@ def test_a_reload_shows_renewed_files_or_leaves_all_as_it_was(tmp_path: Path) ->
     first, second = authority.issue("a", ["a.example"]), authority.issue("b", ["b.example"])
     tls = Tls(cert_file=first.certificate, key_file=first.key)
     ports = SecurePorts(tls, None)
-    before = ports.certificate()
+    before = ports.uses()[0].pem()
     shutil.copy(second.certificate, first.certificate)
     with pytest.raises(ConfigError, match="cert_file"):  # the key is still another one's
-        ports.reload(tls)
-    assert ports.certificate() == before
+        ports.reload(tls, tls)
+    assert ports.uses()[0].pem() == before
     shutil.copy(second.key, first.key)
-    ports.reload(tls)
-    assert ports.certificate() == (
-        Path(second.certificate).read_bytes(),
-        Path(second.key).read_bytes(),
-    )
+    ports.reload(tls, tls)
+    assert ports.uses()[0].pem() == Path(second.certificate).read_text()
 
 
 def _is_accepted(ports: SecurePorts, client: CertificateFiles) -> bool:
@@ -83,5 +58,5 @@ def test_a_ca_that_was_replaced_is_not_trusted_any_more(tmp_path: Path) -> None:
     ports = SecurePorts(tls, None)
     assert [_is_accepted(ports, client) for client in clients] == [True, False]
     shutil.copy(new.ca_file, old.ca_file)
-    ports.reload(tls)
+    ports.reload(tls, tls)
     assert [_is_accepted(ports, client) for client in clients] == [False, True]

@@ -8,6 +8,8 @@ import pytest
 
 from proconsul.config.load import load_config
 from proconsul.config.model import AgentConfig
+from proconsul.domain.acl.claims import JwtConfig
+from proconsul.domain.auto_config import IntroRules
 from proconsul.domain.vault_config import parse_vault
 from proconsul.util.errors import ProconsulError
 
@@ -49,3 +51,10 @@ def test_other_logins_to_vault_are_refused() -> None:
     settings = {"Address": "https://vault", "RootPKIPath": "a", "IntermediatePKIPath": "b"}
     with pytest.raises(ProconsulError, match='"kubernetes" is not supported'):
         parse_vault({**settings, "AuthMethod": {"Type": "kubernetes"}})
+
+
+@pytest.mark.parametrize("node", ["_web", "rack/7:web@eu", "büro-1"])
+def test_a_node_name_need_not_be_a_host_name(node: str) -> None:
+    """Consul #15370."""
+    rules = IntroRules(JwtConfig(), ('value.node == "${node}"',))
+    assert rules.assertions_for(node) == [f'value.node == "{node}"']

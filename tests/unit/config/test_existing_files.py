@@ -16,6 +16,7 @@ from proconsul.config.errors import SettingError
 from proconsul.config.load import Loaded, load_config
 from proconsul.config.sockaddr import Interface
 from proconsul.net.http import HttpLimits
+from proconsul.util.errors import ConfigError
 
 
 def agent(text: str, *argv: str) -> Loaded:
@@ -314,17 +315,57 @@ def test_https_has_its_own_certificate_if_the_tls_section_gives_one(files: dict[
     assert config.addresses.https == (("127.0.0.1", 8501),)
 
 
-def test_what_grpc_does_otherwise_than_its_tls_section_says_is_a_warning(
+_PAIR = 'ca_file = "{ca}" cert_file = "{cert}" key_file = "{key}"'
+_DEFAULTS = "tls {{ defaults {{ " + _PAIR + " }} }} "
+_BOTH = " ports {{ https = 8501 grpc = 8502 }} "
+
+
+@pytest.mark.parametrize(
+    ("text", "verifies"),
+    [
+        ("tls {{ grpc {{ verify_incoming = true }} }}", True),
+        ("tls {{ defaults {{ verify_incoming = true }} }}", True),
+        ("tls {{ https {{ verify_incoming = true }} }}", False),
+        ("verify_incoming = true", False),
+        ("verify_incoming = true tls {{ grpc {{ verify_incoming = true }} }}", True),
+    ],
+)
+def test_only_the_tls_section_makes_grpc_verify_clients(
+    files: dict[str, str], text: str, verifies: bool
+) -> None:
+    assert agent(f"{_PAIR} {text}".format(**files)).config.tls_grpc.verify_incoming is verifies
+
+
+@pytest.mark.parametrize(
+    ("text", "plain", "secure", "warning"),
+    [
+        (_DEFAULTS, -1, -1, ""),
+        ("server = true", -1, -1, ""),
+        (_DEFAULTS + "server = true", -1, 8503, ""),
+        (_DEFAULTS + 'server = true client_addr = "0.0.0.0"', -1, 8503, "any client gets the keys"),
+        (_DEFAULTS + "server = true ports {{ grpc_tls = -1 }}", -1, -1, ""),
+        (_DEFAULTS + " ports {{ https = 8501 grpc = 8502 grpc_tls = 8503 }}", 8502, 8503, ""),
+        (_PAIR + " ports {{ https = 8501 grpc = 8502 grpc_tls = -1 }}", 8502, -1, "in plaintext"),
+        ("tls {{ https {{ " + _PAIR + " }} }}" + _BOTH, 8502, -1, "in plaintext"),
+        ('ca_file = "{ca}" auto_encrypt {{ tls = true }}' + _BOTH, 8502, -1, "in plaintext"),
+        (_PAIR + " server = true ports {{ grpc = 8502 }}", 8502, -1, ""),
+        (_PAIR + _BOTH, -1, 8502, "Rename it"),
+    ],
+)
+def test_grpc_ports_are_todays_and_never_expose_keys_silently(
+    files: dict[str, str], text: str, plain: int, secure: int, warning: str
+) -> None:
+    """Consul #14668 and #15339."""
+    config, warnings = agent(text.format(**files))
+    assert (config.ports.grpc, config.ports.grpc_tls) == (plain, secure)
+    assert [warning in line for line in warnings if "grpc" in line] == [True] * bool(warning)
+
+
+def test_a_certificate_for_grpc_with_only_a_plaintext_port_is_refused(
     files: dict[str, str],
 ) -> None:
-    warnings = agent(
-        """ports {{ grpc_tls = 8503 }}
-           tls {{ defaults {{ ca_file = "{ca}" cert_file = "{cert}" key_file = "{key}"
-                              verify_incoming = true }}
-                  https {{ cert_file = "{cert2}" key_file = "{key2}" }} }}""".format(**files)
-    ).warnings
-    assert "ports.grpc_tls shows the certificate of HTTPS" in warnings[0]
-    assert "verify_incoming has no effect on ports.grpc_tls" in warnings[1]
+    with pytest.raises(ConfigError, match="no longer supports TLS"):
+        agent((_DEFAULTS + _BOTH).format(**files))
 
 
 def test_an_error_in_the_tls_section_names_the_key_as_it_was_written() -> None:

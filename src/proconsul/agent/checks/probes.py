@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import ssl
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from proconsul.agent.checks.docker import DEFAULT_HOST, parse_host, run_in_container
@@ -22,6 +22,7 @@ from proconsul.agent.checks.scripts import ScriptResult, run_script
 from proconsul.domain.catalog import CRITICAL, PASSING, WARNING
 from proconsul.domain.definitions import CheckType
 from proconsul.net.outbound import tls_context
+from proconsul.runtime.workers import load
 from proconsul.util import defaults
 from proconsul.util.address import parse_host_port
 from proconsul.util.goduration import format_duration
@@ -30,13 +31,6 @@ TIMEOUT_S = 10.0
 SCRIPT_TIMEOUT_S = 30.0
 HTTP_TOO_MANY_REQUESTS = 429
 _SECOND_NS = 1_000_000_000
-
-GrpcProbe = Callable[[str, float, bool, bool, str], Awaitable[None]]
-"""Asks a service for its health over gRPC. Raises `ProbeError` unless it is serving.
-
-The arguments are the target (`host:port[/service]`), the timeout in seconds, whether to use TLS, whether to
-skip its verification, and the name that the certificate must be for ("" for the host's).
-"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,21 +70,15 @@ class AgentTls:
 
 
 class Probes:
-    """Runs checks of all types. TLS and gRPC are set up once for all of them."""
+    """Runs checks of all types. TLS is set up once for all of them."""
 
     def __init__(
         self,
         tls: AgentTls | None = None,
-        grpc: GrpcProbe | None = None,
         routed: Callable[[CheckSpec], CheckSpec] = lambda spec: spec,
     ) -> None:
         """`routed` may give a check another address before each run."""
-        self._tls, self._grpc, self._routed = tls, grpc, routed
-
-    def renew(self, tls: AgentTls | None) -> None:
-        """Show renewed certificates. Whether to show any at all stays as it was at the start."""
-        if self._tls is not None and tls is not None:
-            self._tls = tls
+        self._tls, self._routed = tls, routed
 
     async def probe(self, spec: CheckSpec) -> tuple[str, str]:
         """Runs a check once. Returns its status and output, also for failures."""
@@ -160,12 +148,11 @@ class Probes:
         return PASSING, "HTTP2 ping was successful"
 
     async def _grpc_health(self, spec: CheckSpec) -> tuple[str, str]:
-        if self._grpc is None:
-            raise ProbeError("gRPC checks need grpcio, which this agent was built without")
-        await self._grpc(
-            spec.how.grpc, spec.timeout_s or TIMEOUT_S, spec.how.grpc_use_tls, spec.how.tls_skip_verify,
-            spec.how.tls_server_name,
-        )  # fmt: skip
+        await load("proconsul.agent.checks.grpc_health")
+        from proconsul.agent.checks.grpc_health import probe
+
+        context = await self._context(spec, ALPN) if spec.how.grpc_use_tls else None
+        await probe(spec.how.grpc, spec.timeout_s or TIMEOUT_S, context, self._server_name(spec))
         return PASSING, f"gRPC check {spec.how.grpc}: success"
 
     @staticmethod

@@ -47,7 +47,8 @@ class CertificateReporter:
 
     def _loaded(self) -> list[tuple[str, str]]:
         """Returns the texts in PEM with their kinds."""
-        listeners = [(use.pem(), held.LISTENER) for use in self._uses if use.metric == AGENT_METRIC]
+        pems = dict.fromkeys(use.pem() for use in self._uses if use.metric == AGENT_METRIC)
+        listeners = [(pem, held.LISTENER) for pem in pems]
         if (tls := self._core.tls) is None:
             return listeners
         is_server = any(

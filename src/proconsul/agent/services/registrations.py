@@ -71,7 +71,7 @@ class Registrations:
         self._files = Persisted(settings.data_dir)
         self.in_order, self.flushed = InOrder(scope).run, self._files.flushed
         self.exposed = ExposedChecks(state, self._spec, settings.expose_ports)
-        self._probes = Probes(settings.check_tls, settings.grpc_probe, self.exposed.routed)
+        self._probes = Probes(settings.check_tls, self.exposed.routed)
         datacenter = settings.identity.datacenter
         aliases = AliasChecks(datacenter, state, caller, tokens, self._result, resolve)
         self.runner = CheckRunner(self._result, scope, rng, self._probes, aliases.follow)
@@ -88,7 +88,6 @@ class Registrations:
     def reconfigure(self, settings: AgentSettings) -> None:
         """Take over what a reload may change of the settings."""
         self._state.discard_output = settings.discard_check_output
-        self._probes.renew(settings.check_tls)
 
     def _spec(self, check_id: str) -> CheckSpec | None:
         return self.runner.spec(check_id)

@@ -175,10 +175,6 @@ def _check_can_run(plan: Plan, config: AgentConfig) -> None:
         raise CommandError(
             f"A file in {plan.config} disables ports.http or ports.grpc: remove that setting"
         )
-    if plan.wan_address and config.addresses.https and not config.addresses.grpc_tls:
-        raise CommandError(
-            "The gateway needs ports.grpc without TLS: set ports.grpc_tls beside ports.https"
-        )
     for name, addresses in (("http", config.addresses.http), ("grpc", config.addresses.grpc)):
         has_only_sockets = all(isinstance(address, str) for address in addresses)
         if has_only_sockets and plan.wan_address and plan.directory is None:

@@ -7,17 +7,18 @@ Importing this module loads grpc and the xDS types (about 20 MB): load it with t
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import grpc
 import grpc.aio
 from typing_extensions import override
 
-from proconsul.interfaces.xds.ports import GrpcPorts, PemPair
 from proconsul.interfaces.xds.stream import ResourceWatch, SharedStreamState, XdsStream
 from proconsul.interfaces.xds.stream_slots import StreamSlots
+from proconsul.interfaces.xds.tls_relay import HANDSHAKE_S, TlsRelay
 from proconsul.runtime.clients import BUSY
 from proconsul.util import defaults
 from proconsul.util.defaults import GRPC_PORT
@@ -30,9 +31,10 @@ _MISSING = {
     "/hashicorp.consul.resource.": RESOURCE_API,
     "/hashicorp.consul.": DATAPLANE,
 }
-HANDSHAKE_S = 10.0
 IDLE_S = 60.0
 """A connection without a stream is closed after this time. An Envoy always has a stream."""
+_ClientOf = Callable[[str], str | None]
+"""Returns the address of the client behind a peer of gRPC, or None if that peer bypassed TLS."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,9 +42,8 @@ class XdsConfig:
     """`binds` are `host:port`, `[v6]:port` or `unix:/path`; port 0 takes a free one."""
 
     binds: Sequence[str] = (f"127.0.0.1:{GRPC_PORT}",)
-    tls_binds: Sequence[str] = ()
-    """Addresses for TLS. They show `certificate` until `XdsServer.renew` gives another one."""
-    certificate: PemPair | None = None
+    tls: TlsRelay | None = None
+    """Serves the addresses with TLS."""
     streams_max: int = 1000
     acls: bool = False
     """True if ACLs are enabled."""
@@ -79,9 +80,9 @@ class XdsServer:
         self._config = config
         slots = StreamSlots(config.streams_max, acls=config.acls)
         self.shared = SharedStreamState(watch, slots)
-        handler, options = self._handler(), self._options()
-        self._plain = GrpcPorts(config.binds, handler, options)
-        self._secure = GrpcPorts(config.tls_binds, handler, options)
+        self._servers: list[grpc.aio.Server] = []
+        self.ports: tuple[int, ...] = ()
+        """The bound ports after `start`, in the order of `binds`."""
         self._streams = 0
         """Includes the streams that have no slot yet, because their token is being checked."""
 
@@ -100,35 +101,37 @@ class XdsServer:
         """How many proxies are connected."""
         return self._streams
 
-    @property
-    def ports(self) -> tuple[int, ...]:
-        """The bound ports after `start`, in the order of `binds` and `tls_binds`."""
-        return (*self._plain.numbers, *self._secure.numbers)
-
     async def start(self) -> None:
         """Binds the addresses and serves. Raises `ProconsulError` if an address cannot be bound."""
-        await self._plain.open(None)
-        try:
-            await self._secure.open(self._config.certificate)
-        except ProconsulError:
-            await self.stop()  # noqa: ASYNC120 - if this is cancelled, nobody needs the reason
-            raise
-
-    async def renew(self, certificate: PemPair) -> None:
-        """Shows another certificate to new connections.
-
-        Raises `ProconsulError` if gRPC cannot use it, or if an address is no longer free.
-        """
-        await self._secure.open(certificate)
+        if self._config.binds:
+            self.ports = await self._listen(self._config.binds, lambda peer: peer)
+        if (relay := self._config.tls) is not None:
+            await self._listen([relay.bind], relay.clients.get)
+            relay.ready.set()
 
     async def stop(self) -> None:
         """Closes the listeners and all streams. Envoys keep their configuration."""
-        for ports in (self._plain, self._secure):
-            await ports.close(self._config.stop_grace_s)
+        while self._servers:
+            await self._servers.pop().stop(self._config.stop_grace_s)
 
-    def _handler(self) -> Any:
+    async def _listen(self, binds: Sequence[str], client_of: _ClientOf) -> tuple[int, ...]:
+        server = grpc.aio.server(handlers=(self._handler(client_of),), options=self._options())
+        self._servers.append(server)
+        ports, problem = [], ""
+        for bind in binds:
+            try:
+                ports.append(server.add_insecure_port(bind))
+            except RuntimeError as error:
+                problem = f"cannot serve gRPC on {bind}: {error}; see ports.grpc and addresses.grpc"
+        await server.start()  # also after a failure, because gRPC frees ports only after a start
+        if problem:
+            await self.stop()
+            raise ProconsulError(problem)
+        return tuple(ports)
+
+    def _handler(self, client_of: _ClientOf) -> Any:
         handler: Any = grpc.stream_stream_rpc_method_handler(
-            self._serve,
+            partial(self._serve, client_of),
             request_deserializer=None,  # by `decode_request`
             response_serializer=None,  # streams write bytes
         )
@@ -157,13 +160,18 @@ class XdsServer:
         ]
 
     async def _serve(
-        self, _requests: AsyncIterator[Any], context: grpc.aio.ServicerContext[Any, Any]
+        self,
+        client_of: _ClientOf,
+        _requests: AsyncIterator[Any],
+        context: grpc.aio.ServicerContext[Any, Any],
     ) -> None:
+        if (peer := client_of(context.peer())) is None:
+            await context.abort(grpc.StatusCode.UNAUTHENTICATED, "connect to ports.grpc_tls")
         if self._streams >= 2 * self._config.streams_max:
             await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, BUSY)
         self._streams += 1
         try:
-            status, reason = await XdsStream(self.shared, context).run()
+            status, reason = await XdsStream(self.shared, context, peer).run()
         finally:
             self._streams -= 1
         # gRPC keeps the frames that `abort` passes through, so they must not hold any request.

@@ -92,9 +92,9 @@ class XdsStream:
     """One connected Envoy."""
 
     def __init__(
-        self, shared: SharedStreamState, context: grpc.aio.ServicerContext[Any, Any]
+        self, shared: SharedStreamState, context: grpc.aio.ServicerContext[Any, Any], peer: str
     ) -> None:
-        self._shared, self._context = shared, context
+        self._shared, self._context, self._peer = shared, context, peer
         self._names_bytes = 0
         self._subscriptions = Subscriptions()
         self._wake = asyncio.Event()
@@ -128,7 +128,7 @@ class XdsStream:
         )
 
     async def _serve(self) -> tuple[grpc.StatusCode, str]:
-        client.set(("xds", self._context.peer().rpartition(":")[0], self._token()))
+        client.set(("xds", self._peer.rpartition(":")[0], self._token()))
         try:
             async with self._shared.first_requests.slot():
                 self._proxy_id, first = await _decode(await self._first_request())
@@ -174,7 +174,7 @@ class XdsStream:
         return first
 
     def _report(self, denial: str) -> None:
-        self._shared.on_decision(self._context.peer(), self._token(), self._proxy_id, denial)
+        self._shared.on_decision(self._peer, self._token(), self._proxy_id, denial)
 
     def _finish(self, status: grpc.StatusCode, reason: str) -> None:
         if self._end is None:

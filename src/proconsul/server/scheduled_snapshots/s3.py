@@ -140,13 +140,14 @@ def _client(session: Any, settings: S3Settings) -> Any:
     endpoint = settings.s3_endpoint or os.environ.get("AWS_S3_ENDPOINT")
     ca_file = settings.s3_ca_file or session.get_config_variable("ca_bundle")
     authorities = trust.read_authorities(ca_file, settings=("s3_ca_file or AWS_CA_BUNDLE", ""))
+    authorities = authorities or trust.system_authorities()
     return session.create_client(
         "s3",
         region_name=settings.s3_region or os.environ.get("AWS_REGION") or None,
         endpoint_url=(endpoint if "://" in endpoint else f"https://{endpoint}")
         if endpoint
         else None,
-        verify=trust.authorities_file(authorities or trust.system_authorities()) or True,
+        verify=trust.authorities_file(authorities) if authorities else True,
         config=Config(
             connect_timeout=CONNECT_S,
             read_timeout=SILENCE_S,

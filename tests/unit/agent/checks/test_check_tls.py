@@ -44,13 +44,7 @@ def agent_tls(files: CertificateFiles, server_name: str) -> AgentTls:
     contexts = TlsContexts(
         TlsConfig(ca_file=files.ca, cert_file=files.certificate, key_file=files.key)
     )
-
-    def context(verify: bool) -> ssl.SSLContext:
-        found = contexts.client(verify=verify)
-        found.check_hostname = verify
-        return found
-
-    return AgentTls(context, server_name)
+    return AgentTls(contexts.for_checks, server_name)
 
 
 def test_the_systems_authorities_unless_verification_is_skipped(tmp_path: Path) -> None:

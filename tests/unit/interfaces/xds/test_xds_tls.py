@@ -6,7 +6,9 @@ import asyncio
 import contextlib
 import socket
 import ssl
+from collections.abc import AsyncIterator
 from pathlib import Path
+from typing import Any
 
 import grpc
 import pytest
@@ -14,57 +16,87 @@ import uvloop
 from envoy.service.discovery.v3.discovery_pb2 import DeltaDiscoveryResponse
 from test_xds_server import Source, request, status_of
 
+from proconsul.app.secure_ports import SecurePorts
+from proconsul.config.model import Tls
 from proconsul.envoy.resources import LISTENER
-from proconsul.interfaces.xds import ports
 from proconsul.interfaces.xds.server import SERVICE, XdsConfig, XdsServer
+from proconsul.interfaces.xds.tls_relay import TlsRelay
 from proconsul.runtime.scope import TaskScope
 from proconsul.testing.certs import CertificateFiles, TestAuthority
+from proconsul.testing.ports import free_port
 from proconsul.util.errors import ProconsulError
 
 
-def test_every_connection_sees_the_certificate_of_its_time(tmp_path: Path) -> None:
-    authority = TestAuthority(tmp_path)
-    old, new = authority.issue("old", ["old.example"]), authority.issue("new", ["new.example"])
-
-    async def main() -> None:
-        config = XdsConfig(
-            binds=("127.0.0.1:0",), tls_binds=("127.0.0.1:0",), certificate=_pems(old)
-        )
-        server = XdsServer(config, Source().watch)
+@contextlib.asynccontextmanager
+async def _serving(
+    ports: SecurePorts, address: tuple[str, int] | str
+) -> AsyncIterator[tuple[XdsServer, TlsRelay]]:
+    async with contextlib.aclosing(TlsRelay(ports.grpc)) as relay:
+        await relay.listen(address)
+        server = XdsServer(XdsConfig(binds=(), tls=relay), Source().watch)
         await server.start()
         try:
-            plain, secure = server.ports
-            assert plain != secure
-            assert await _names(secure, authority.ca_file) == ["old.example"]
-            await server.renew(_pems(new))
-            assert await _names(secure, authority.ca_file) == ["new.example"]
+            yield server, relay
         finally:
             await server.stop()
 
-    asyncio.run(main())
+
+def _settings(files: CertificateFiles, **more: Any) -> Tls:
+    return Tls(ca_file=files.ca, cert_file=files.certificate, key_file=files.key, **more)
+
+
+async def _status(channel: grpc.aio.Channel) -> grpc.StatusCode:
+    """Returns OK if a proxy gets its first resources."""
+    async with channel:
+        call = channel.stream_stream(f"/{SERVICE}/DeltaAggregatedResources")()
+        with contextlib.suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
+            await call.write(request(proxy_id="gw").SerializeToString())
+            if await call.read():
+                return grpc.StatusCode.OK
+        return await call.code()
+
+
+@pytest.mark.parametrize("is_unix", [False, True])
+def test_with_verify_incoming_only_proxies_with_a_certificate_get_resources(
+    tmp_path: Path, is_unix: bool
+) -> None:
+    files = TestAuthority(tmp_path).issue("agent", ["localhost"])
+    pems = [Path(path).read_bytes() for path in (files.ca, files.key, files.certificate)]
+    ports = SecurePorts(None, None, _settings(files, verify_incoming=True))
+    port, path = free_port(), str(tmp_path / "s")
+    target = f"unix:{path}" if is_unix else f"127.0.0.1:{port}"
+    options, peers = [("grpc.ssl_target_name_override", "localhost")], []
+
+    def channel(*given: bytes) -> grpc.aio.Channel:
+        return grpc.aio.secure_channel(target, grpc.ssl_channel_credentials(*given), options)
+
+    async def main() -> None:
+        async with _serving(ports, path if is_unix else ("127.0.0.1", port)) as (server, relay):
+            server.shared.on_decision = lambda peer, *_: peers.append(peer)
+            assert await _status(channel(*pems)) is grpc.StatusCode.OK
+            assert await _status(channel(pems[0])) is not grpc.StatusCode.OK
+            assert await _status(grpc.aio.insecure_channel(relay.bind)) is not grpc.StatusCode.OK
+
+    uvloop.run(main())
+    assert [peer.rpartition(":")[0] for peer in peers] == ["unix" if is_unix else "ip:127.0.0.1"]
 
 
 def test_streams_go_on_while_certificates_are_renewed_during_many_handshakes(
     tmp_path: Path,
 ) -> None:
     """A certificate that changed during a handshake once crashed the process."""
-    authority = TestAuthority(tmp_path)
-    renewals = [_pems(authority.issue(f"{n}", [f"{n}.example", "localhost"])) for n in range(6)]
+    authority, port = TestAuthority(tmp_path), free_port()
+    renewals = [_settings(authority.issue(f"{n}", [f"{n}.example", "localhost"])) for n in range(6)]
+    ports = SecurePorts(None, None, renewals[0])
+    trust = grpc.ssl_channel_credentials(Path(authority.ca_file).read_bytes())
 
-    async def shake_hands(port: int) -> None:
+    async def shake_hands() -> None:
         while True:
-            with contextlib.suppress(OSError):  # the port is closed for a moment
-                await _names(port, authority.ca_file)
+            await _names(port, authority.ca_file)
 
     async def main() -> None:
-        config = XdsConfig(binds=(), tls_binds=("127.0.0.1:0",), certificate=renewals[0])
-        server = XdsServer(config, Source().watch)
-        await server.start()
-        (port,) = server.ports
-        trust = grpc.ssl_channel_credentials(
-            await asyncio.to_thread(Path(authority.ca_file).read_bytes)
-        )
         async with (
+            _serving(ports, ("127.0.0.1", port)) as (server, _relay),
             grpc.aio.secure_channel(f"localhost:{port}", trust) as channel,
             TaskScope("") as scope,
         ):
@@ -72,9 +104,9 @@ def test_streams_go_on_while_certificates_are_renewed_during_many_handshakes(
             await call.write(request(proxy_id="gw").SerializeToString())
             clusters = DeltaDiscoveryResponse.FromString(await call.read())
             for _ in range(4):
-                _ = scope.spawn("handshakes", shake_hands(port))
-            for number, certificate in enumerate(renewals):
-                await server.renew(certificate)
+                _ = scope.spawn("handshakes", shake_hands())
+            for number, settings in enumerate(renewals):
+                await asyncio.to_thread(ports.reload, Tls(), settings)
                 assert f"{number}.example" in await _names(port, authority.ca_file)
             await call.write(request(response_nonce=clusters.nonce).SerializeToString())
             await call.write(request(LISTENER).SerializeToString())
@@ -85,35 +117,21 @@ def test_streams_go_on_while_certificates_are_renewed_during_many_handshakes(
     uvloop.run(main())
 
 
-def test_a_certificate_that_grpc_cannot_use_leaves_the_previous_one_in_use(tmp_path: Path) -> None:
+def test_grpc_has_its_own_certificate_versions_and_ciphers(tmp_path: Path) -> None:
     authority = TestAuthority(tmp_path)
-    old = _pems(authority.issue("old", ["old.example"]))
+    https, own = authority.issue("https", ["https"]), authority.issue("grpc", ["grpc"])
+    suite = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
+    ports = SecurePorts(
+        _settings(https), None, _settings(own, min_version="tls13", cipher_suites=suite)
+    )
+    assert ports.grpc().minimum_version > ports.https().minimum_version
+    assert len(ports.grpc().get_ciphers()) < len(ports.https().get_ciphers())
 
-    async def main() -> None:
-        config = XdsConfig(binds=(), tls_binds=("127.0.0.1:0",), certificate=old)
-        server = XdsServer(config, Source().watch)
-        await server.start()
-        try:
-            with pytest.raises(ProconsulError, match="gRPC cannot use the certificate"):
-                await server.renew((old[0], b"a key of another type"))
-            assert await _names(server.ports[0], authority.ca_file) == ["old.example"]
-        finally:
-            await server.stop()
+    async def main(port: int) -> None:
+        async with _serving(ports, ("127.0.0.1", port)):
+            assert await _names(port, own.ca) == ["grpc"]
 
-    asyncio.run(main())
-
-
-def test_a_missing_loopback_interface_is_not_blamed_on_the_certificate(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(ports, "_TRIAL_BIND", "192.0.2.1:0")  # an address that no machine has
-    certificate = _pems(TestAuthority(tmp_path).issue("good", ["good.example"]))
-
-    async def main() -> None:
-        with pytest.raises(ProconsulError, match="bring up the loopback interface"):
-            await ports.GrpcPorts(["127.0.0.1:0"], None, ()).open(certificate)
-
-    asyncio.run(main())
+    uvloop.run(main(free_port()))
 
 
 def test_a_start_that_fails_on_one_address_leaves_the_others_free() -> None:
@@ -130,10 +148,6 @@ def test_a_start_that_fails_on_one_address_leaves_the_others_free() -> None:
     asyncio.run(main())
 
 
-def _pems(files: CertificateFiles) -> tuple[bytes, bytes]:
-    return Path(files.certificate).read_bytes(), Path(files.key).read_bytes()
-
-
 async def _names(port: int, ca_file: str) -> list[str]:
     """The names that the server's certificate has now."""
     context = ssl.create_default_context(cafile=ca_file)
@@ -143,5 +157,5 @@ async def _names(port: int, ca_file: str) -> list[str]:
     async with asyncio.timeout(10):
         _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
     certificate = writer.get_extra_info("peercert")
-    writer.close()
+    writer.transport.abort()
     return [name for _, name in certificate["subjectAltName"]]

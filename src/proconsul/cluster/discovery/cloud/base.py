@@ -92,9 +92,8 @@ class CloudProvider(Struct, frozen=True):
         secrets += [os.environ.get(key, "") for key in self.environment]
         try:
             endpoint = ApiEndpoint.of(args.get("endpoint", "") or self.endpoint)
-            if endpoint is None or endpoint.is_secure:
-                system = trust.authorities_file(trust.system_authorities())
-                security.CA_CERTS_PATH = system or security.CA_CERTS_PATH
+            if (endpoint is None or endpoint.is_secure) and (system := trust.system_authorities()):
+                security.CA_CERTS_PATH = trust.authorities_file(system)
             return self.look_up(args, endpoint, secrets)
         except DiscoveryError as error:
             text = str(error)

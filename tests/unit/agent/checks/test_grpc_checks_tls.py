@@ -10,8 +10,10 @@ from pathlib import Path
 import grpc
 import pytest
 
+from proconsul.agent.checks.grpc_health import probe
 from proconsul.agent.checks.network import ProbeError
-from proconsul.interfaces.xds.health_probe import probe
+from proconsul.net.outbound import tls_context
+from proconsul.net.tls_config import TlsConfig, TlsContexts
 from proconsul.testing.certs import TestAuthority
 
 SERVING = b"\x08\x01"
@@ -21,9 +23,9 @@ async def _serving(_request: bytes, _context: object) -> bytes:
     return SERVING
 
 
-def test_the_systems_authorities_alone_unless_verification_is_skipped(tmp_path: Path) -> None:
-    """`probe` is not given the agent's own: a site of its CA is unknown to it."""
+def test_a_site_needs_a_trusted_ca_unless_verification_is_skipped(tmp_path: Path) -> None:
     site = TestAuthority(tmp_path).issue("site", ["site.example"])
+    own = TlsContexts(TlsConfig(ca_file=site.ca)).for_checks(True, "h2")
     pair = Path(site.key).read_bytes(), Path(site.certificate).read_bytes()
 
     async def run() -> None:
@@ -36,8 +38,9 @@ def test_the_systems_authorities_alone_unless_verification_is_skipped(tmp_path: 
         await server.start()
         try:
             with pytest.raises(ProbeError, match=r"Unavailable|DeadlineExceeded"):
-                await probe(f"127.0.0.1:{port}", 2.0, use_tls=True, skip_verify=False)
-            await probe(f"127.0.0.1:{port}", 5.0, use_tls=True, skip_verify=True)
+                await probe(f"127.0.0.1:{port}", 2.0, await tls_context(False, "h2"))
+            await probe(f"127.0.0.1:{port}", 5.0, await tls_context(True, "h2"))
+            await probe(f"127.0.0.1:{port}", 5.0, own, "site.example.")
         finally:
             await server.stop(None)
 
@@ -48,7 +51,7 @@ def test_a_silent_port_occupies_no_thread_of_the_agent() -> None:
     async def run(port: int) -> None:
         asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
         with pytest.raises(ProbeError, match="DeadlineExceeded"):
-            await probe(f"127.0.0.1:{port}", 0.05, use_tls=True, skip_verify=True)
+            await probe(f"127.0.0.1:{port}", 0.05, await tls_context(True, "h2"))
         try:
             await asyncio.wait_for(asyncio.to_thread(int), 10)
         finally:
