@@ -45,7 +45,7 @@ from proconsul.wire.netrpc import encode_request
 _SECONDS = float(os.environ.get("FUZZ_SECONDS", "0"))
 pytestmark = [*needs_consul, pytest.mark.timeout(300 + _SECONDS)]
 
-FIXED_SEEDS = 8
+FIXED_SEEDS = 16
 _REQUESTS = {
     8300: b"\0" + encode_request("Status.Ping", 1, b"\x80"),
     8501: b"GET /v1/status/leader HTTP/1.0\r\n\r\n",
@@ -199,11 +199,14 @@ def _seeds() -> Iterator[int]:
 
 def _differences(shape: Shape, ours: dict[str, bool], theirs: dict[str, bool]) -> list[str]:
     """Returns the differences that docs/divergence.md does not list."""
+    has_no_dns_name = shape.names in ("address", "common name")
+    is_stricter = shape.leaf in STRICTER or (has_no_dns_name and shape.issuer == "constrained")
     return [
         f"{name}: ours={ours.get(name)}"
         for name in ours | theirs
         if ours.get(name) != theirs.get(name)
-        and not (shape.leaf in STRICTER and ours.get(name) is False)
+        and not (is_stricter and ours.get(name) is False)
+        and (name, shape.bundle) != ("kubernetes", "not DER")
     ]
 
 

@@ -19,6 +19,7 @@ from urllib.parse import quote, urlencode
 from proconsul.cli.errors import CommandError, error_prefix, os_reason
 from proconsul.config.goflags import Parsed, parse_bool
 from proconsul.util.defaults import HTTP_PORT
+from proconsul.util.errors import ConfigError
 from proconsul.util.unsupported import PARTITIONS
 
 if TYPE_CHECKING:
@@ -229,7 +230,8 @@ class Client:
             connection.sock.connect(s.address)
             return connection
         connection = http.client.HTTPConnection(s.address)
-        context = self._tls_context() if s.scheme == "https" else None
+        with error_prefix("Error connecting to Consul agent", ConfigError):
+            context = self._tls_context() if s.scheme == "https" else None
         connection.connect()
         if context is not None:
             name = (s.tls_server_name or connection.host).removesuffix(".")
