@@ -8,6 +8,7 @@ import socket
 import ssl
 import subprocess
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -73,3 +74,16 @@ def test_connect_envoy_finds_the_agents_tls(
             secured.recv(1)
     about = json.loads(agent.request("GET", "/v1/agent/self")[2])
     assert about["xDS"]["Ports"] == {"Plaintext": -1, "TLS": 8503}
+
+
+def test_a_server_does_without_its_default_port_if_that_is_taken(
+    files: CertificateFiles, tmp_path: Path
+) -> None:
+    with closing(Agents(tmp_path / "agents")) as agents:
+        server = agents.make(
+            OURS, "s1", server=True, bootstrap=True, cert_file=files.certificate, key_file=files.key
+        )
+        with socket.create_server((server.address, 8503)):
+            until(server.start().leader)
+            until(lambda: "change ports.grpc_tls" in server.log())
+        assert "[ERROR]" not in server.log()

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from libcloud import security
-from tls_shapes import NAME, Shape, is_accepted_by, write_files
+from tls_shapes import NAME, STRICTER, Shape, is_accepted_by, write_files
 
 import proconsul
 from proconsul.cluster.discovery.resolver import JoinResolver
@@ -80,6 +80,15 @@ def test_a_key_may_have_any_encoding_and_label(key: str, form: str, tmp_path: Pa
         1,
         1,
     ]
+
+
+@pytest.mark.parametrize("leaf", STRICTER)
+def test_weak_or_inconsistent_certificates_are_refused(
+    leaf: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files = write_files(Shape(leaf=leaf), tmp_path)
+    monkeypatch.setenv("SSL_CERT_FILE", files.ca_file)
+    assert not is_accepted_by(Shape(), files, _dial)
 
 
 def test_an_encrypted_key_is_an_error_and_no_prompt(tmp_path: Path) -> None:
