@@ -100,6 +100,12 @@ def until(check: Callable[[], T], seconds: float = WAIT_TIMEOUT_S, step: float =
         time.sleep(step)
 
 
+def read_body(response: http.client.HTTPResponse, target: str) -> bytes:
+    """Drops the newline after JSON that Consul's dev agents sent before 1.17."""
+    is_json = response.getheader("Content-Type") == "application/json"
+    return response.read().removesuffix(b"\n" if is_json and "pretty" not in target else b"")
+
+
 class AgentProcess:
     """One agent: its configuration, its process (again and again), its HTTP API."""
 
@@ -191,7 +197,7 @@ class AgentProcess:
         try:
             connection.request(method, target, body)
             response = connection.getresponse()
-            return response.status, dict(response.getheaders()), response.read()
+            return response.status, dict(response.getheaders()), read_body(response, target)
         finally:
             connection.close()
 

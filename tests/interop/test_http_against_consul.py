@@ -22,7 +22,7 @@ from typing import Any
 
 import msgpack
 import pytest
-from agent_support import OURS, Agents, ready, until
+from agent_support import OURS, Agents, read_body, ready, until
 from http_fake_agent import FakeAgent
 
 from proconsul.domain.base import decode, encode
@@ -145,7 +145,7 @@ def send(base: str, method: str, target: str, body: str = "") -> Reply:
     try:
         connection.request(method, target, body.encode() if body else None)
         response = connection.getresponse()
-        return response.status, dict(response.getheaders()), response.read()
+        return response.status, dict(response.getheaders()), read_body(response, target)
     finally:
         connection.close()
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import http.client
 import json
 import re
+import socket
 from collections.abc import Iterator
 from functools import partial
 from typing import Any
@@ -74,6 +75,8 @@ DIVERGENCES = {
     r"\$\{bad": r"Bad format",
     r"/v1/txn": r"too many operations \(129 > 128\)",
     r"agent/join/": r"Failed to",
+    r"/catalog/register": r"Must provide service name .* object missing primary index",
+    r'/acl/token.*"Name"': r"Names of tokens are not supported",
     # Later versions read a body here (`BootstrapSecret`), and refuse one that they cannot read
     r"/acl/bootstrap": r"ours 400|Request decoding failed",
     # Without permissions nobody learns which IDs exist
@@ -283,11 +286,16 @@ def test_headers_and_details_that_differ(sides: tuple[Side, Side]) -> None:
     assert len(hashes[0]) == len(hashes[1])
     assert hashes[0] != hashes[1]
     assert settings[0] - settings[1] == {
+        "AdvertiseReconnectTimeout",
         "DefaultIntentionPolicy",
+        "DisableKVKeyValidation",
         "GRPCTLSAddrs",
         "GRPCTLSPort",
+        "HTTPMaxHeaderBytes",
+        *(f"HTTP{name}Timeout" for name in ("Idle", "Read", "ReadHeader", "Write")),
         "Locality",
         "ProconsulVersion",
+        "RPCClientTimeout",
     }
     assert settings[1] <= settings[0]
 
@@ -298,7 +306,8 @@ def test_what_agents_tell_of_themselves_differs(sides: tuple[Side, Side]) -> Non
 
     def measured(side: Side) -> set[str]:
         rows = told(side, "metrics")
-        return {row["Name"] for kind in ("Gauges", "Samples") for row in rows[kind]}
+        names = (row["Name"] for kind in ("Gauges", "Samples") for row in rows[kind])
+        return {name.replace(f".{socket.gethostname()}.", ".", 1) for name in names}
 
     hosts = [told(side, "host") for side in sides]
     assert {"total", "available"} <= set(hosts[0]["Memory"]) < set(hosts[1]["Memory"])

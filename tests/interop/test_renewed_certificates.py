@@ -49,9 +49,7 @@ def test_all_ports_show_it(tmp_path: Path) -> None:
             lines = [x for x in agent.log().splitlines() if f"certificate in use: use={use}" in x]
             assert len(lines) == 2, lines
             assert "CN=renewed.server.dc1.consul" in lines[1], lines
-        until(
-            lambda: "consul.agent.tls.cert.expiry" in str(agent.get("/v1/agent/metrics")["Gauges"])
-        )
+        until(lambda: ".agent.tls.cert.expiry" in str(agent.get("/v1/agent/metrics")["Gauges"]))
     finally:
         agents.close()
 

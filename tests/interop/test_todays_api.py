@@ -230,3 +230,15 @@ def test_consul_is_not_added_to_raft_while_a_later_field_is_in_use(agents: Agent
     agents.client(THEIRS, "late", leader, server=True)
     until(lambda: "cannot share Ports" in leader.log())
     assert len(leader.get("/v1/operator/raft/configuration")["Servers"]) == 1
+
+
+def test_a_reload_turns_profiles_on_and_off(agents: Agents, tmp_path: Path) -> None:
+    """Consul #17565"""
+    agent = agents.make(OURS, "debugged")
+    agent.config |= {"server": True, "bootstrap": True}
+    agent.start(f"-config-dir={tmp_path}")
+    ready(agent)
+    for enabled in (True, False):
+        (tmp_path / "debug.json").write_text(json.dumps({"enable_debug": enabled}))
+        agent.put("/v1/agent/reload")
+        assert (agent.request("GET", "/debug/pprof/goroutine")[0] == 200) is enabled

@@ -116,7 +116,7 @@ class ClientCore:
         return make_pool(
             config.lan,
             SocketTransport(*config.lan.bind),
-            client_tags(config.identity),
+            client_tags(config.identity, config.advertised_reconnect_s),
             lan_merge(config.identity),
             self._event,
             log_name="serf.lan",

@@ -73,6 +73,9 @@ class ClientConfig(Struct, frozen=True):
     auto_encrypt: bool = False
     """The CA and the certificate come from the servers and not from files."""
     rpc_hold_s: float = defaults.RPC_HOLD_S
+    rpc_timeout_s: float = 0.0
+    """`limits.rpc_client_timeout`. 0 means the default."""
+    advertised_reconnect_s: float = 0.0
     use_views: bool = True
     """`use_streaming_backend`."""
     blocking: BlockingLimits = field(default_factory=BlockingLimits)

@@ -51,6 +51,7 @@ class ServerCalls:
         scope: TaskScope,
     ) -> None:
         self._datacenter, self._hold_s = config.identity.datacenter, config.rpc_hold_s
+        self._timeout_s = config.rpc_timeout_s or CALL_S
         self._router, self._pool, self._scope = router, pool, scope
         self._metrics, self._limit, self._blocking = metrics, limit, config.blocking
         self._clock = asyncio.get_running_loop().time
@@ -79,7 +80,8 @@ class ServerCalls:
         now = self._clock()
         server = self._choose(now, for_leader=read.datacenter == self._datacenter)
         received = partial(self._received, read, done, now, server)
-        if server is None or not self._pool.start(server.destination, read, now + CALL_S, received):
+        deadline = now + self._timeout_s
+        if server is None or not self._pool.start(server.destination, read, deadline, received):
             received(None)
 
     def _received(
@@ -118,7 +120,7 @@ class ServerCalls:
         first: tuple[ServerMeta, Finish] | None = None,
     ) -> bytes:
         """Returns the encoded response. `first` is an attempt that has been started already."""
-        deadline = deadline_of(request, began, self._blocking)
+        deadline = deadline_of(request, began, self._blocking, self._timeout_s)
         blocks = getattr(request, "min_query_index", 0)
         for_leader = (
             method.route is Routing.LEADER

@@ -171,6 +171,8 @@ def client_config(config: AgentConfig) -> ClientConfig:
         data_dir=data_dir(config),
         rejoin_after_leave=config.rejoin_after_leave,
         auto_encrypt=config.auto_encrypt.tls,
+        rpc_timeout_s=max(config.limits.rpc_client_timeout_s, 0),
+        advertised_reconnect_s=config.advertise_reconnect_timeout_s,
         use_views=config.use_streaming_backend,
         blocking=BlockingLimits(config.http.default_query_time_s, config.http.max_query_time_s),
         rpc_hold_s=config.rpc_hold_timeout_s,

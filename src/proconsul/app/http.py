@@ -93,7 +93,8 @@ class HttpInterface:
         self._is_reload = True
 
     def reload(self, config: AgentConfig) -> None:
-        """Take over the limits and the metrics proxy of another configuration."""
+        """Take over the limits, the metrics proxy and `enable_debug` of another configuration."""
+        self._api.config = replace(self._api.config, enable_debug=config.enable_debug)
         self._ui_metrics = config.ui_metrics
         self._server.limits = _limits(config)
 

@@ -51,13 +51,10 @@ def declare_key_metrics(metrics: Metrics, *, is_server: bool) -> None:
 
 
 def metric_names(telemetry: Telemetry) -> MetricNames:
-    """The names of this agent's metrics. Only if something collects them do they contain the host's name."""
-    collected = telemetry.prometheus_retention_time_s > 0 or any(
-        getattr(telemetry, setting) for setting in _RECEIVERS
-    )
+    """The names of this agent's metrics."""
     return MetricNames(
         prefix=telemetry.metrics_prefix,
-        host=socket.gethostname() if collected and not telemetry.disable_hostname else "",
+        host="" if telemetry.disable_hostname else socket.gethostname(),
         allows=lambda name: _allows(telemetry, name),
     )
 

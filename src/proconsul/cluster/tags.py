@@ -11,6 +11,8 @@ from proconsul import VERSION
 from proconsul.cluster.identity import Identity
 from proconsul.cluster.server_members import server_of
 from proconsul.gossip.core.serf import Member, MemberStatus
+from proconsul.gossip.core.serf.roster import RECONNECT_TAG
+from proconsul.util.goduration import format_duration
 
 PROTOCOL_VERSION = 2
 PROTOCOL_MIN, PROTOCOL_MAX = 2, 3
@@ -36,9 +38,12 @@ def agent_tags(identity: Identity) -> dict[str, str]:
     }
 
 
-def client_tags(identity: Identity) -> dict[str, str]:
+def client_tags(identity: Identity, reconnect_timeout_s: float = 0.0) -> dict[str, str]:
     """Returns the tags of a client agent in its LAN pool."""
-    return {**agent_tags(identity), "role": "node"}
+    tags = {**agent_tags(identity), "role": "node"}
+    if reconnect_timeout_s:
+        tags[RECONNECT_TAG] = format_duration(reconnect_timeout_s)
+    return tags
 
 
 def is_agent(member: Member) -> bool:

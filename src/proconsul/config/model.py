@@ -227,6 +227,8 @@ class Limits(Section, frozen=True):
     https_handshake_timeout_s: float
     """Always positive, like `rpc_handshake_timeout_s`, because 0 in a file means the default."""
     rpc_handshake_timeout_s: float
+    rpc_client_timeout_s: float
+    """0 or less means the default."""
     rpc_rate: float
     """An agent's requests per second. A negative number means no limit, and in a file also 0."""
     rpc_max_burst: int
@@ -437,6 +439,7 @@ class AgentConfig(Section, frozen=True, kw_only=True):
     sync_coordinate_rate_target: float = defaults.COORDINATE_RATE
     disable_coordinates: bool
     discovery_max_stale_s: float
+    advertise_reconnect_timeout_s: float
     translate_wan_addrs: bool
     server_rejoin_age_max_s: float
     disable_remote_exec: bool

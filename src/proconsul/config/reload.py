@@ -12,6 +12,7 @@ _RELOADABLE = frozenset(
         "acl.tokens",
         "check_definitions",
         "checks.discard_output",
+        "enable_debug",
         "http.max_header_bytes",
         *(f"http.{name}_timeout_s" for name in ("read_header", "read", "write", "idle")),
         "limits.http_max_conns_per_client",

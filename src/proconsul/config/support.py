@@ -71,8 +71,6 @@ WITHOUT_EFFECT: dict[str, str] = {
     "performance.enable_xds_load_balancing": _OWN_AGENT,
     "federation_state_anti_entropy_sync_interval": "changes of gateways are published immediately",
     "xds": "proxies get every change at once",
-    "advertise_reconnect_timeout": "servers forget this agent after their own reconnect_timeout",
-    "limits.rpc_client_timeout": "calls to servers have time limits of their own",
     "telemetry.disable_compat_1.9": _METRIC_NAMES,
     "telemetry.disable_compat_1.10": _METRIC_NAMES,
     "telemetry.disable_compat_1.11": _METRIC_NAMES,

@@ -87,6 +87,10 @@ class _Rules:
                 not _DATACENTER.fullmatch(value), key,
                 f'{key} cannot be "{value}". Please use only [a-z0-9-_]', "Rename it",
             )  # fmt: skip
+        self.refuse(
+            c.server and c.advertise_reconnect_timeout_s != 0, "advertise_reconnect_timeout",
+            "advertise_reconnect_timeout can only be used on a client", "Remove it",
+        )  # fmt: skip
         if not re.fullmatch(r"(?!-)[a-z0-9-]{1,63}(?<!-)", c.datacenter):
             self.warn(
                 f'datacenter "{c.datacenter}" is not a DNS label, so an external CA may refuse the'

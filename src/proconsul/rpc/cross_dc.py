@@ -36,14 +36,14 @@ CROSS_DC_SERVERS_MAX = 3
 """How many servers of another datacenter one call may try."""
 
 
-def deadline_of(request: Any, now: float, limits: BlockingLimits) -> float:
+def deadline_of(request: Any, now: float, limits: BlockingLimits, timeout_s: float = 0.0) -> float:
     """Returns when a forwarded call that begins at `now` must have its response, on the same clock."""
     if getattr(request, "min_query_index", 0):
         # The server that answers probably has either our limits or the default ones.
         wait_s = request.max_query_time_ns / 1e9 or max(limits.default_s, defaults.QUERY_S)
         longest_s = max(limits.max_s, limits.default_s, defaults.QUERY_MAX_S)
-        return now + min(wait_s, longest_s) * (1 + 1 / JITTER_FRACTION) + CALL_S
-    return now + CALL_S
+        return now + min(wait_s, longest_s) * (1 + 1 / JITTER_FRACTION) + (timeout_s or CALL_S)
+    return now + (timeout_s or CALL_S)
 
 
 class Peers(Protocol):

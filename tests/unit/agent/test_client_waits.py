@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from server_support import LOOPBACK, client, running, server_config
@@ -71,5 +72,33 @@ def test_a_query_does_not_block_again_after_a_broken_connection(
             monkeypatch.setattr(asking.pool, "rpc", break_once)
             request = DCSpecificRequest(datacenter="dc1", min_query_index=first.index)
             assert (await asking.call(methods.PREPARED_QUERY_LIST, request)).index == first.index
+
+    asyncio.run(main())
+
+
+def test_a_client_advertises_its_reconnect_timeout() -> None:
+    """Consul #8781"""
+
+    async def main() -> None:
+        agent = client("c1", advertised_reconnect_s=900.0)
+        try:
+            await agent.start()
+            assert agent.lan.local().tags["rc_tm"] == "15m0s"
+        finally:
+            await agent.aclose()
+
+    asyncio.run(main())
+
+
+def test_a_call_has_the_configured_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Consul #14965"""
+
+    async def main() -> None:
+        agent = client("c1", rpc_hold_s=10.0, rpc_timeout_s=1000.0)
+        async with running(Server(server_config("s1"), Metrics()), agent):
+            monkeypatch.setattr(agent.pool, "rpc", rpc := Mock(wraps=agent.pool.rpc))
+            began = asyncio.get_running_loop().time()
+            await agent.call(methods.PREPARED_QUERY_LIST, DCSpecificRequest(datacenter="dc1"))
+            assert max(call.args[3] for call in rpc.call_args_list) >= began + 1000
 
     asyncio.run(main())

@@ -26,6 +26,12 @@ def _counted() -> Metrics:
     return metrics
 
 
+def test_gauges_have_the_host_name_even_if_nothing_collects_them() -> None:
+    """Consul #20312"""
+    assert telemetry.metric_names(Telemetry()).host == socket.gethostname()
+    assert not telemetry.metric_names(Telemetry(disable_hostname=True)).host
+
+
 def _received(setting: str, **more: object) -> list[str]:
     """The lines that a receiver of this kind gets."""
     stream = setting == "statsite_address"

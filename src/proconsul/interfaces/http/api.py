@@ -273,11 +273,12 @@ class HttpApi:
 
         With `cache`, equal requests share the encoding of an equal document. Its rows must be immutable.
         """
-        head, pretty = head + JSON_HEAD, self.config.dev_mode or "pretty" in req.params
+        newline = "pretty" in req.params
+        head, pretty = head + JSON_HEAD, self.config.dev_mode or newline
         if not pretty and not is_lazy(document):
             return Response(status, to_json(document), head)
-        encode = partial(encode_json, document, pretty=pretty)
-        key = (cache_key(req), pretty) if cache else None
+        encode = partial(encode_json, document, pretty=pretty, newline=newline)
+        key = (cache_key(req), newline) if cache else None
         body = self._encoder.encode(document, count_rows(document), encode, key)
         if isinstance(body, bytes):
             return Response(status, body, head)

@@ -52,10 +52,10 @@ def count_rows(document: Any) -> int:
     return sum(len(field.content) for field in fields if isinstance(field, Rows))
 
 
-def encode_json(document: Any, *, pretty: bool = False) -> Iterator[bytes]:
-    """Yields the JSON, one batch of rows at a time. `pretty` indents it, and ends it with a newline."""
+def encode_json(document: Any, *, pretty: bool = False, newline: bool = True) -> Iterator[bytes]:
+    """Yields the JSON, one batch of rows at a time. `pretty` indents it, and ends it with the `newline`."""
     yield from _encode(document, b"\n" if pretty else b"")
-    if pretty:
+    if pretty and newline:
         yield b"\n"
 
 

@@ -48,6 +48,14 @@ def test_a_token_may_have_the_empty_name_that_the_go_client_sends() -> None:
         read_token(b'{"Name": "n"}')
 
 
+def test_a_dev_agent_ends_its_json_with_a_newline_only_for_pretty() -> None:
+    """Consul #18367"""
+    api, _ = make(dev_mode=True)
+    assert put(api, "/v1/kv/a", "1").body == b"true"
+    assert put(api, "/v1/kv/a?pretty", "1").body == b"true\n"
+    assert get(api, "/v1/kv/a").body.endswith(b"}\n]")
+
+
 def test_the_version_is_that_of_consuls_api() -> None:
     shown = json.loads(get(make()[0], "/v1/agent/version").body)
     assert shown["HumanVersion"] == CONSUL_VERSION

@@ -29,9 +29,12 @@ from proconsul.gossip.core.serf.config import SerfConfig
 from proconsul.gossip.core.serf.events import MemberEvent, MemberEventKind
 from proconsul.gossip.core.serf.member import Member, MemberStatus
 from proconsul.util.address import host_port
+from proconsul.util.goduration import parse_duration
 
 INTENTS_MAX = 4096
 """Intents that are kept for unknown names. Invented names must not fill the memory."""
+RECONNECT_TAG = "rc_tm"
+"""A member's own timeout for being forgotten (`advertise_reconnect_timeout`)."""
 ERASED_PER_STEP = 16
 """How many members are forgotten in one step. Each causes a line in the log and an event."""
 
@@ -273,7 +276,7 @@ class Roster:
             (name, state)
             for table, timeout_s in timeouts
             for name, state in table.items()
-            if now - state.gone_at > timeout_s
+            if now - state.gone_at > (_advertised_timeout_s(state.member) or timeout_s)
         )
         batch = dict(islice(expired, ERASED_PER_STEP))
         for name, state in batch.items():
@@ -308,3 +311,12 @@ class Roster:
             host_port(member.address),
         )
         self._emit_event(MemberEvent(kind, (member,)))
+
+
+def _advertised_timeout_s(member: Member) -> float:
+    """Returns 0 if the member advertises no valid timeout. Long values are not parsed, to bound the work."""
+    value = member.tags.get(RECONNECT_TAG)
+    try:
+        return parse_duration(value) if value and len(value) <= 32 else 0.0
+    except ValueError:
+        return 0.0

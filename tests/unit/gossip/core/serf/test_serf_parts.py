@@ -152,6 +152,18 @@ def test_reaping_by_reconnect_and_tombstone_timeouts():
     assert book.events[-1].kind is MemberEventKind.REAP
 
 
+def test_a_member_is_forgotten_after_the_timeout_that_it_advertises():
+    """Consul #8781"""
+    book = Book(reconnect_timeout_s=100.0)
+    for value in ("10s", "1h", "0s", "soon"):
+        book.roster.joined(value, partial(Member, value, ("10.0.0.2", 1), {"rc_tm": value}), 0.0)
+        book.roster.left(value, 0.0)
+    book.roster.reap(10.5)
+    assert (book.status("10s"), len(book.roster)) == (None, 3)
+    book.roster.reap(100.5)
+    assert (book.status("1h"), len(book.roster)) == (FAILED, 1)
+
+
 def test_clock_is_ahead_of_what_it_heard_and_ignores_absurd_times():
     clock = LamportClock(1)
     clock.witness(0)
