@@ -14,6 +14,11 @@ if TYPE_CHECKING:
 
 _OMITTED = frozenset({"Protocol", "Config", "Routes", "Splits", "Services"})
 """Fields that Consul's client omits if they are empty, although its servers return them."""
+_PROTOCOL_CONFLICTS = ("permit advanced routing", "inconsistent protocols", "listener protocol")
+_PROTOCOL_REMEDY = (
+    "Set the Protocol in service-defaults before you write routers, splitters and gateways. To change "
+    "it, first remove the service from those entries: `config list -kind KIND` lists them."
+)
 
 
 def _write(parsed: Parsed) -> int:
@@ -27,7 +32,12 @@ def _write(parsed: Parsed) -> int:
     named = f"{entry.kind}/{entry.name}"
     query = {"cas": str(parsed["modify-index"])} if parsed["cas"] else {}
     with error_prefix(f"Error writing config entry {named}"):
-        response = connect(parsed).put("/v1/config", to_json(_view(entry)), query)
+        try:
+            response = connect(parsed).put("/v1/config", to_json(_view(entry)), query)
+        except CommandError as error:
+            if any(phrase in str(error) for phrase in _PROTOCOL_CONFLICTS):
+                raise CommandError(f"{error}\n{_PROTOCOL_REMEDY}") from None
+            raise
     if b"true" not in response:
         raise CommandError(f"Config entry not updated: {named}")
     out(f"Config entry written: {named}")

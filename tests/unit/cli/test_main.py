@@ -78,6 +78,16 @@ def test_templated_policies_come_from_a_flag_or_a_file(
     assert agent.requests == []
 
 
+def test_a_conflict_of_protocols_names_the_remedy(
+    agent: Agent, capsys: Output, tmp_path: Path
+) -> None:
+    """Consul #22921"""
+    (entry := tmp_path / "web.hcl").write_text('Kind = "service-defaults" Name = "web"')
+    agent.answers["/v1/config"] = (500, 'discovery chain "web" uses inconsistent protocols')
+    assert main(["config", "write", str(entry)]) == 1
+    assert "first remove the service from those entries" in capsys.readouterr().err
+
+
 def test_cas_that_fails(agent: Agent, capsys: Output) -> None:
     agent.answers["/v1/kv/k"] = (200, False)
     assert main(["kv", "delete", "-cas", "-modify-index=3", "k"]) == 1
