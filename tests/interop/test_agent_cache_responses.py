@@ -114,3 +114,10 @@ def test_waiting_ends_in_time(agents: tuple[AgentProcess, AgentProcess]) -> None
         index = agent.index(target)
         status, headers, body = send(agent, f"{target}&index={index}&wait=200ms")
         assert (status, headers["X-Cache"], body.strip()) == (200, "MISS", b"[]")
+
+
+def test_matching_intentions_can_be_cached(agents: tuple[AgentProcess, AgentProcess]) -> None:
+    """Consul #8875."""
+    target = "/v1/connect/intentions/match?by=destination&name=db&cached"
+    assert [send(agents[0], target)[1]["X-Cache"] for _ in range(2)] == ["MISS", "HIT"]
+    assert agents[0].index(target)

@@ -70,6 +70,7 @@ UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 DIVERGENCES = {
     # step: difference that is excused; docs/divergence.md has those that users notice
     r"/ca/roots": r"X-Consul-(Knownleader|Index): |X-Cache: ours 'HIT', theirs 'MISS'",
+    r"/intentions/match": r"X-Consul-(Knownleader|Index): ",  # since Consul 1.9
     r'"PrivateKey": "x"': r"private key cannot be read",
     r'"Session": "x"': r"invalid session",
     r"\$\{bad": r"Bad format",
@@ -287,6 +288,7 @@ def test_headers_and_details_that_differ(sides: tuple[Side, Side]) -> None:
     assert hashes[0] != hashes[1]
     assert settings[0] - settings[1] == {
         "AdvertiseReconnectTimeout",
+        "DNSRecursorStrategy",
         "DefaultIntentionPolicy",
         "DisableKVKeyValidation",
         "GRPCTLSAddrs",
@@ -296,6 +298,7 @@ def test_headers_and_details_that_differ(sides: tuple[Side, Side]) -> None:
         "Locality",
         "ProconsulVersion",
         "RPCClientTimeout",
+        "ServerRejoinAgeMax",
     }
     assert settings[1] <= settings[0]
 

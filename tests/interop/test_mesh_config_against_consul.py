@@ -57,6 +57,8 @@ def asked(agent: AgentProcess, method: str, path: str, body: Any = None) -> tupl
 
 def compare(pair: Pair, method: str, path: str, body: Any = None) -> None:
     ours, theirs = (asked(agent, method, path, body) for agent in pair)
+    if "/match?" in path:  # it has the headers of a blocking query only since Consul 1.9
+        ours, theirs = ours[:2], theirs[:2]
     assert as_of_1_8(ours, theirs) == theirs, (method, path, body)
 
 
@@ -146,8 +148,6 @@ BAD: tuple[Any, ...] = (
      {"Port": 1, "Services": [{"Name": "a"}]}]},
     {"Kind": "ingress-gateway", "Name": "x", "Listeners": [{"Port": 1, "Protocol": "udp"}]},
     {"Kind": "ingress-gateway", "Name": "x", "Listeners": [{"Port": 1}]},
-    {"Kind": "ingress-gateway", "Name": "x", "Listeners": [{"Port": 1, "Services": [{"Name": "a"},
-     {"Name": "b"}]}]},
     {"Kind": "ingress-gateway", "Name": "x", "Listeners": [{"Port": 1, "Services": [{"Name": "*"}]}]},
     {"Kind": "ingress-gateway", "Name": "x", "Listeners": [{"Port": 1, "Services": [{"Name": "a",
      "Hosts": ["h"]}]}]},

@@ -11,7 +11,7 @@ from proconsul.util import defaults
 from proconsul.util.section import Section
 
 TOKEN_LIFE_S_MIN = 60.0
-TOKEN_LIFE_S_MAX = 24 * 3600.0
+TOKEN_LIFE_S_MAX = 2**63 / 1e9  # the longest duration of Go, about 292 years
 
 
 class AclSettings(Section, frozen=True):

@@ -29,7 +29,7 @@ def _write(parsed: Parsed) -> int:
     entry = _decode(load_file(parsed.args[0]))
     from proconsul.domain.golang.json import to_json
 
-    named = f"{entry.kind}/{entry.name}"
+    named = f"{entry.kind}/{'global' if entry.kind == 'proxy-defaults' else entry.name}"
     query = {"cas": str(parsed["modify-index"])} if parsed["cas"] else {}
     with error_prefix(f"Error writing config entry {named}"):
         try:

@@ -35,8 +35,9 @@ def _get(parsed: Parsed) -> int:
 
 def _query(client: Client, key: str, parsed: Parsed) -> int:
     path = f"/v1/kv/{key}"
-    if parsed["keys"]:
-        query = {"separator": parsed["separator"]} if parsed["separator"] else {}
+    if parsed["keys"] and not (parsed["recurse"] and parsed["detailed"]):
+        separator = "" if parsed["recurse"] else parsed["separator"]
+        query = {"separator": separator} if separator else {}
         for found in client.get_or_none(path, {"keys": "", **query}) or ():
             out(found)
         return 0
@@ -44,7 +45,7 @@ def _query(client: Client, key: str, parsed: Parsed) -> int:
         pairs = client.get_or_none(path, {"recurse": ""}) or []
         for i, pair in enumerate(pairs):
             if parsed["detailed"]:
-                out_bytes(_pretty(pair, parsed["base64"]))
+                out_bytes(_pretty(pair, parsed["base64"], with_value=not parsed["keys"]))
                 if i < len(pairs) - 1:
                     out()
             else:
@@ -63,7 +64,7 @@ def _value(pair: dict[str, Any], encoded: bool) -> bytes:
     return text.encode() if encoded else base64.b64decode(text)
 
 
-def _pretty(pair: dict[str, Any], encoded: bool) -> bytes:
+def _pretty(pair: dict[str, Any], encoded: bool, *, with_value: bool = True) -> bytes:
     fields = {
         "CreateIndex": pair["CreateIndex"],
         "Flags": pair["Flags"],
@@ -76,7 +77,7 @@ def _pretty(pair: dict[str, Any], encoded: bool) -> bytes:
         fields["Namespace"] = pair["Namespace"]
     # "ModifyIndex" is the longest name, and six spaces follow it.
     lines = [f"{name:<17}{value}".encode() for name, value in fields.items()]
-    return b"\n".join([*lines, b"%-17s" % b"Value" + _value(pair, encoded)])
+    return b"\n".join([*lines, b"%-17s" % b"Value" + _value(pair, encoded) if with_value else b""])
 
 
 def _put(parsed: Parsed) -> int:

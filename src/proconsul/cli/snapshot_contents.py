@@ -6,10 +6,13 @@ import base64
 import json
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import chain, islice
-from typing import Any
+from pathlib import Path
+from typing import Any, BinaryIO
+
+import msgspec
 
 from proconsul.cli.command import FORMAT_FLAG, Command, columnize, out, wants_json
 from proconsul.cli.errors import error_prefix, file_errors
@@ -19,7 +22,7 @@ from proconsul.domain.base import decode
 from proconsul.domain.config_entries.messages import open_request
 from proconsul.domain.kv import DirEntry
 from proconsul.domain.messages import MessageType
-from proconsul.raft.snapshot_archive import ArchiveError, ArchiveMeta, read_archive
+from proconsul.raft.snapshot_archive import ArchiveError, read_archive
 from proconsul.state.errors import FsmError
 from proconsul.state.restore import split_records
 from proconsul.util.errors import WireError
@@ -41,20 +44,35 @@ _Usage = dict[str, dict[str, Any]]
 
 
 @contextmanager
-def _open(parsed: Parsed) -> Iterator[tuple[ArchiveMeta, Iterator[bytes]]]:
-    """Verifies the file. Yields its metadata and its records, each a type byte and a value."""
+def _open(parsed: Parsed) -> Iterator[tuple[dict[str, Any], Iterator[bytes]]]:
+    """Yields the metadata and the records of an archive or a `state.bin`, each a type byte and a value."""
     path = file_argument(parsed)
-    with tempfile.TemporaryFile() as state:
+    with ExitStack() as stack:
+        state: BinaryIO
         with (
             file_errors("Error opening snapshot file", path),
-            error_prefix("Error verifying snapshot", ArchiveError),
-            open_snapshot(parsed) as file,
+            error_prefix("Error verifying snapshot", ArchiveError, msgspec.DecodeError),
         ):
-            meta = read_archive(file, state)
+            state = file = stack.enter_context(open_snapshot(parsed))
+            if path.name == "state.bin":
+                meta = _meta_beside(path)
+            else:
+                state = stack.enter_context(tempfile.TemporaryFile())
+                meta = json.loads(read_archive(file, state).to_json())
         state.seek(0)
         records = chain.from_iterable(split_records(iter(partial(state.read, 1 << 20), b"")))
         with error_prefix("Error extracting snapshot data", FsmError, WireError):
             yield meta, islice(records, 1, None)
+
+
+def _meta_beside(state: Path) -> dict[str, Any]:
+    """Reads the metadata of a snapshot in the data directory of either program."""
+    path = state.absolute().with_name("meta.json")
+    with file_errors("Error reading the snapshot's metadata", path):
+        fields = msgspec.json.decode(path.read_bytes(), type=dict[str, Any])
+    if fields.get("Size") != state.stat().st_size:
+        raise ArchiveError(f"{state} does not have the size that {path} names")
+    return {"ID": path.parent.name, "Version": 1, **fields}
 
 
 def _type_name(record: bytes) -> str:
@@ -72,9 +90,7 @@ def _inspect(parsed: Parsed) -> int:
                 key = decode(record[1:], DirEntry).key
                 if key.startswith(parsed["kvfilter"]):
                     _count(keys, "/".join(key.split("/")[: parsed["kvdepth"] or None]), record)
-    head = {
-        name: getattr(meta, name.lower()) for name in ("ID", "Size", "Index", "Term", "Version")
-    }
+    head = {name: meta.get(name) for name in ("ID", "Size", "Index", "Term", "Version")}
     if as_json:
         stats = {"Stats": _largest_first(types), "StatsKV": _largest_first(keys) or None}
         totals = {"TotalSize": _total(types), "TotalSizeKV": _total(keys)}
@@ -142,7 +158,8 @@ INSPECT = Command(
 Usage: proconsul snapshot inspect [options] FILE
 
   Checks a snapshot file, and shows how old its state is and what takes up its
-  space. No agent is needed. FILE may also be s3://BUCKET/KEY.
+  space. No agent is needed. FILE may also be s3://BUCKET/KEY, or a state.bin in a
+  server's data directory, whose checksum is not verified.
 
       $ proconsul snapshot inspect backup.snap
       $ proconsul snapshot inspect -kvdetails -kvfilter=vault/ backup.snap""",

@@ -11,8 +11,9 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any
+from urllib.parse import urlsplit
 
-from proconsul.cli.client import Client, ConnectionSettings
+from proconsul.cli.client import Client, ConnectionSettings, settings_from
 from proconsul.cli.command import API_FLAGS, Command, out
 from proconsul.cli.errors import CommandError, UsageError, error_prefix, os_reason
 from proconsul.config.goflags import Parsed, string_flag
@@ -119,12 +120,11 @@ def _is_healthy(status: dict[str, Any]) -> bool:
 
 
 def _ports(parsed: Parsed) -> int:
-    if not parsed["host"]:
-        raise UsageError("-host is required")
+    host = parsed["host"] or urlsplit(f"//{settings_from(parsed).address}").hostname or "localhost"
     ports = parsed["ports"].split(",")
     if not all(port.isdecimal() and 0 < int(port) < 1 << 16 for port in ports):
         raise UsageError("-ports must be port numbers, separated by commas")
-    status = _report(check_ports(parsed["host"], map(int, ports)))
+    status = _report(check_ports(host, map(int, ports)))
     return status if "ports" in parsed.given else 0  # no agent has all the usual ports
 
 
@@ -192,7 +192,7 @@ Usage: proconsul troubleshoot ports [options]
       $ proconsul troubleshoot ports -host=10.0.0.1 -ports=8300,8301""",
     run=_ports,
     flags=(
-        string_flag("host", "The name or address of the host."),
+        string_flag("host", "The name or address of the host. Default: that of CONSUL_HTTP_ADDR."),
         string_flag(
             "ports",
             "Ports, separated by commas. Default: those of an agent.",

@@ -50,6 +50,7 @@ class Requests:
         self._saturation.measure()
         for silence_s in engine.core.silences_s(engine.now()):
             metrics.sample("consul.raft.leader.lastContact", silence_s * 1000)
+        metrics.gauge("consul.raft.peers", len(engine.core.state.members.latest.servers))
         metrics.gauge("consul.raft.last_index", engine.core.state.log.last_index)
         metrics.gauge("consul.raft.applied_index", engine.applier.index)
         metrics.gauge("consul.raft.fsm.pending", max(engine.applier.pending, 0))

@@ -88,3 +88,14 @@ def test_a_bootstrap_may_take_the_secret_from_a_file(
         assert main(["acl", "bootstrap", str(tmp_path / "secret")]) == 0
     assert json.loads(agent.requests[0][2]) == {"BootstrapSecret": secret}
     assert secret in capsys.readouterr().out
+
+
+def test_an_update_keeps_policies_and_roles_that_it_does_not_mention(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Consul #16288."""
+    links, path = {"Policies": [{"ID": "p"}], "Roles": [{"ID": "r"}]}, f"/v1/acl/token/{'a' * 36}"
+    with answering_agent(monkeypatch) as agent:
+        agent.answers = {path: (200, links), f"PUT {path}": (500, "")}
+        main(["acl", "token", "update", "-id", "a" * 36, "-description=x"])
+    assert links.items() <= json.loads(agent.requests[-1][2]).items()

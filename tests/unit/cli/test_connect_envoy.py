@@ -14,6 +14,7 @@ import pytest
 from typing_extensions import override
 
 from proconsul.cli import startup_retry
+from proconsul.cli.client import Client
 from proconsul.cli.envoy import command as connect_envoy
 from proconsul.cli.envoy.bootstrap import envoy_argv, find_envoy
 from proconsul.cli.envoy.gateway_addresses import AddressFlag, parse_address
@@ -423,3 +424,30 @@ def test_only_an_old_envoy_is_refused(
     binary.chmod(0o700)
     flags = ["-proxy-id=p", "-no-central-config", "-grpc-addr=:1", f"-envoy-binary={binary}"]
     assert run([*flags, f"-ignore-envoy-compatibility={is_ignored}"]) == status
+
+
+def test_an_agent_without_grpc_is_an_error(
+    agent: Agent, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Consul #15794, #16530."""
+    agent.grpc_port = -1
+    assert run(["-http-addr", agent.address, "-proxy-id=gw-1", "-bootstrap"]) == 1
+    assert "agent has grpc disabled" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("ports", "has_tls"),
+    [({"Plaintext": 8502, "TLS": 8503}, False), ({"TLS": 8502}, True), ({}, True)],
+)
+def test_https_implies_tls_for_grpc_only_if_the_agent_says_so(
+    ports: dict[str, int],
+    has_tls: bool,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    """Consul #15466. An agent of Consul 1.8 reports no ports for xDS."""
+    about = {"xDS": {"Ports": ports}, "DebugConfig": {"GRPCPort": 8502}}
+    monkeypatch.setattr(Client, "get", lambda _, path: about if "self" in path else GATEWAY)
+    flags = ("-proxy-id=p", "-http-addr=https://127.0.0.1:1", "-grpc-addr=127.0.0.1:8502")
+    (cluster,) = bootstrap_of(capsys, *flags)["static_resources"]["clusters"]
+    assert ("transport_socket" in cluster) is has_tls

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import socket
+import tarfile
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -141,3 +142,45 @@ def test_why_a_restore_is_refused_is_shown_though_its_bytes_were_not_read(
         listener.close()
     text = "Error restoring snapshot: Unexpected response code: 429 (later)\n"
     assert capsys.readouterr().err == text
+
+
+def test_a_snapshot_in_a_data_directory_can_be_inspected(
+    archive: bytes, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Consul #10089."""
+    with tarfile.open(fileobj=io.BytesIO(archive)) as packed:
+        for name in ("meta.json", "state.bin"):
+            (tmp_path / name).write_bytes((packed.extractfile(name) or io.BytesIO()).read())
+    command = ["snapshot", "inspect", str(tmp_path / "state.bin")]
+    assert main(command) == 0
+    assert capsys.readouterr().out.startswith("ID           2-9-16\n")
+    (tmp_path / "state.bin").write_bytes(b"")
+    assert main(command) == 1
+
+
+def test_keys_can_be_listed_recursively_without_values(
+    agent: Agent, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Consul #13493."""
+    agent.answers["/v1/kv/a"] = (200, ["a/b/c"])
+    assert main(["kv", "get", "-keys", "-recurse", "a"]) == 0
+    assert agent.requests[-1][1] == "/v1/kv/a?keys="
+    numbers = dict.fromkeys(("CreateIndex", "Flags", "LockIndex", "ModifyIndex"), 1)
+    agent.answers["/v1/kv/a"] = (200, [{"Key": "a/b/c", "Value": "eA==", **numbers}])
+    assert main(["kv", "get", "-keys", "-recurse", "-detailed", "a"]) == 0
+    assert capsys.readouterr().out.endswith("Session          -\n\n")
+
+
+@pytest.mark.usefixtures("agent")
+def test_proxy_defaults_are_called_global(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Consul #14833."""
+    (tmp_path / "a.hcl").write_text('Kind = "proxy-defaults"')
+    assert main(["config", "write", str(tmp_path / "a.hcl")]) == 0
+    assert capsys.readouterr().out == "Config entry written: proxy-defaults/global\n"
+
+
+def test_ports_are_checked_on_the_agents_host_by_default(agent: Agent) -> None:
+    """Consul #18329."""
+    assert main(["troubleshoot", "ports", f"-ports={agent.server.server_port}"]) == 0

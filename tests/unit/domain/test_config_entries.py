@@ -245,3 +245,11 @@ def test_no_entry_and_resolved_configuration() -> None:
         ),
     ):
         assert decode(encode(answer), type(answer)) == answer
+
+
+@pytest.mark.parametrize("protocol", ["tcp", "http", "http2", "grpc"])
+def test_only_a_tcp_listener_is_limited_to_one_service(protocol: str) -> None:
+    """Consul #13127."""
+    listener = {"Port": 1, "Protocol": protocol, "Services": [{"Name": "a"}, {"Name": "b"}]}
+    problems = list(from_map(INGRESS | {"Listeners": [listener]}).problems())
+    assert ["L7 protocols" in text for text in problems] == [True] * (protocol == "tcp")

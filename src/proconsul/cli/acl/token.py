@@ -136,8 +136,8 @@ def _read_expanded(parsed: Parsed) -> int:
 def _merges(parsed: Parsed, field: str) -> bool:
     """Returns True if an update keeps the present items of a field. Renames its `-append-` flags.
 
-    Consul's old flags drop the kinds that a command does not mention. A command that uses a later flag
-    changes only what it mentions.
+    Consul drops the identities that a command does not mention, but keeps policies and roles. A command
+    that uses a later flag changes only what it mentions.
     """
     merge, *flags = _GRANTS[field]
     replaces = any(parsed[flag] for flag in flags)
@@ -149,7 +149,7 @@ def _merges(parsed: Parsed, field: str) -> bool:
     is_later = any(
         word.lstrip("-").startswith(_LATER_FLAGS) for word in parsed.argv if word[:1] == "-"
     )
-    return bool(parsed[merge]) or (is_later and not replaces)
+    return bool(parsed[merge]) or ((is_later or field in ("Policies", "Roles")) and not replaces)
 
 
 def _update(parsed: Parsed) -> int:

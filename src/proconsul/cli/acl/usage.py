@@ -277,10 +277,10 @@ Usage: proconsul acl token update [options]
 
       $ proconsul acl token update -accessor-id 986193 -append-policy-name operators
 
-  With -id and no -append option, the kinds that are not given are removed, as in
-  Consul 1.8, unless their -merge options are set.
+  With -id and no -append option, identities that are not given are removed, as in
+  Consul, unless their -merge options are set.
 
-      $ proconsul acl token update -id 986193 -description "On call" -merge-policies -merge-roles"""
+      $ proconsul acl token update -id 986193 -description "On call" -merge-service-identities"""
 
 TOKEN_DELETE = """
 Usage: proconsul acl token delete [options] -id TOKEN

@@ -7,6 +7,7 @@ import sys
 
 from proconsul.cli.client import ApiError, Client
 from proconsul.cli.envoy.bootstrap import AgentAddress, resolved
+from proconsul.cli.errors import CommandError
 from proconsul.config.goflags import Flag, Parsed, string_flag
 from proconsul.net import trust
 from proconsul.util.defaults import GRPC_PORT
@@ -42,8 +43,19 @@ def find_grpc_address(flags: Parsed, agent: Client) -> AgentAddress:
     if separator and scheme == "unix":
         return AgentAddress(socket_path=rest, tls=_socket_has_tls(flags, agent))
     host, port = resolved(rest if separator else address, "-grpc-addr")
-    tls = (scheme if separator else agent.settings.scheme).lower() == "https"
+    tls = scheme.lower() == "https" if separator else _port_has_tls(flags, agent, port)
     return AgentAddress(host, port, tls=tls)
+
+
+def _port_has_tls(flags: Parsed, agent: Client, port: int) -> bool:
+    """HTTPS alone does not imply TLS for gRPC, except with an agent of Consul 1.8."""
+    if agent.settings.scheme != "https" or flags["no-central-config"]:
+        return False
+    try:
+        ports = _ports(agent)
+    except ApiError:
+        return False
+    return port in ports.values() and port != ports.get("http://")
 
 
 def _socket_has_tls(flags: Parsed, agent: Client) -> bool:
@@ -65,10 +77,11 @@ def _served_address(agent: Client) -> str:
         ports = _ports(agent)
     except ApiError as error:
         sys.stderr.write(f"==> Error connecting to Consul agent: {error}\n")
-        ports = {}
-    if not ports:
         sys.stderr.write(f"    Defaulting to grpc port = {GRPC_PORT}\n")
-    scheme, port = next(iter(ports.items()), ("", GRPC_PORT))
+        ports = {"http://": GRPC_PORT}
+    if not ports:
+        raise CommandError("agent has grpc disabled: set its ports.grpc or ports.grpc_tls")
+    scheme, port = next(iter(ports.items()))
     return f"{scheme}{host or 'localhost'}:{port}"
 
 

@@ -121,9 +121,10 @@ class IngressGatewayConfigEntry(ConfigEntry, frozen=True, gc=False):
                 )
             if not services:
                 yield f"No service declared for listener with port {listener.port}"
-            if listener.protocol != "http" and len(services) > 1:
+            if listener.protocol == "tcp" and len(services) > 1:
                 yield (
-                    "Multiple services per listener are only supported for protocol = 'http' " + at
+                    "Multiple services per listener are only supported for L7 protocols, 'http', 'grpc' and"
+                    f" 'http2' {at}"
                 )
             yield from _listener_problems(listener, self.tls.overridden(listener.tls), at)
 

@@ -16,6 +16,8 @@ from proconsul.wire.dns import Name, Record
 UDP_ANSWERS_MAX = 8
 """The most records of an answer over UDP without EDNS0. The configuration can only lower it."""
 UDP_BYTES = 512
+DATAGRAM_BYTES_MAX = 65467
+"""What fits into an IP packet with the longest headers."""
 TCP_BYTES = 65523
 TCP_RECORDS_MAX = 4096
 TCP_SRV_RECORDS_MAX = 1024
@@ -75,7 +77,13 @@ def bytes_max(edns: dns.Edns | None, *, tcp: bool) -> int:
     """Returns the largest size of an answer."""
     if tcp:
         return TCP_BYTES
-    return min(max(UDP_BYTES, edns.udp_bytes if edns is not None else 0), TCP_BYTES)
+    return min(max(UDP_BYTES, edns.udp_bytes if edns is not None else 0), DATAGRAM_BYTES_MAX)
+
+
+def reserved_bytes(edns: dns.Edns | None, *, tcp: bool) -> int:
+    """Returns how much of the largest size must stay free. The OPT record is added after trimming."""
+    opt_bytes = 0 if edns is None else dns.record_bytes(dns.opt_record(edns), ())
+    return max(opt_bytes, 0 if tcp else UDP_SPARE)
 
 
 def addresses_max(
@@ -85,7 +93,7 @@ def addresses_max(
 
     If the size is 0, addresses differ in size and the result is a little too high.
     """
-    free_bytes = bytes_max(edns, tcp=tcp) - (0 if tcp else UDP_SPARE)
+    free_bytes = bytes_max(edns, tcp=tcp) - reserved_bytes(edns, tcp=tcp)
     free_bytes -= dns.HEADER_BYTES + dns.name_bytes(question.name) + 4
     if not size or not compress:
         return free_bytes // (RECORD_BYTES_MIN + 4) + 1
@@ -105,7 +113,7 @@ def trim(
         del reply.answer[TCP_SRV_RECORDS_MAX if srv else TCP_RECORDS_MAX :]
         # As in Consul, records that exceed this limit do not count as truncated.
         before = len(reply.answer)
-        _fit(reply, TCP_BYTES, TCP_BYTES, reply.compress)
+        _fit(reply, TCP_BYTES - reserved_bytes(edns, tcp=True), TCP_BYTES, reply.compress)
     else:
         at_most = bytes_max(edns, tcp=False)
         compress = reply.compress
@@ -115,7 +123,7 @@ def trim(
             known = _Additional.of(reply)
             del reply.answer[max(limit, 0) :]
             known.sync(reply)
-        _fit(reply, at_most - UDP_SPARE, at_most, compress)
+        _fit(reply, at_most - reserved_bytes(edns, tcp=False), at_most, compress)
     trimmed = dropped or len(reply.answer) < before
     if trimmed and settings.enable_truncate:
         reply.truncated = True

@@ -16,6 +16,7 @@ from proconsul.interfaces.dns.reply import (
     UDP_SPARE,
     DnsReply,
     bytes_max,
+    reserved_bytes,
     udp_answers_max,
 )
 from proconsul.interfaces.dns.settings import DnsSettings
@@ -46,7 +47,7 @@ class SrvPool(NamedTuple):
     def draw(self, rng: Rng) -> bytes:
         """Returns an answer without its id."""
         entries, base = self.entries.all, dns.HEADER_BYTES + len(self.question)
-        limit = self.nominal - UDP_SPARE
+        limit = self.nominal - max(UDP_SPARE, len(self.tail))
         if 0 < self.plain_max < len(entries):
             chosen = rng.sample(entries, self.plain_max)
             sizes = (entry.plain + self.name_bytes for entry in chosen)
@@ -97,7 +98,8 @@ def srv_pool(
         return None
     base = dns.HEADER_BYTES + dns.name_bytes(own) + 4
     largest, total = dns.name_bytes(own) + entries.plain_max, base + entries.whole
-    if base + largest > UDP_BYTES - UDP_SPARE or min(total, nominal) > TOTAL_BYTES_MAX:
+    reserved = reserved_bytes(edns, tcp=False)
+    if base + largest > UDP_BYTES - reserved or min(total, nominal) > TOTAL_BYTES_MAX:
         return None
     tail = [record for record in reply.additional if record.rtype == dns.OPT]
     question = dns.encode(0, 0, reply.question)[dns.HEADER_BYTES :]

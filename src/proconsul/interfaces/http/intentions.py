@@ -6,6 +6,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from proconsul.agent.cache_types import INTENTION_MATCH
 from proconsul.domain import intention as ixn
 from proconsul.domain import mesh_requests as m
 from proconsul.domain.errors import PERMISSION_DENIED
@@ -197,7 +198,7 @@ async def _find(
     return None
 
 
-async def match(api: HttpApi, req: ApiRequest) -> Response:
+def match(api: HttpApi, req: ApiRequest) -> HandlerResult:
     """GET /v1/connect/intentions/match?by=&name=..."""
     options = query_options(req, api.config)
     by = req.params.get("by", [])
@@ -210,15 +211,18 @@ async def match(api: HttpApi, req: ApiRequest) -> Response:
         raise HttpError(500, "required query parameter 'name' not set")
     entries = [_match_entry("name", name) for name in names]
     request = m.IntentionQueryRequest(match=m.IntentionQueryMatch(by[0], entries), **options)
-    out = await api.agent.rpc(methods.INTENTION_MATCH, request)
-    matches = out.matches or []
-    if len(matches) != len(names):
-        raise HttpError(500, "internal error: match response count didn't match input count")
-    found = {
-        name: None if rows is None else Rows(rows, view)
-        for name, rows in zip(names, matches, strict=True)
-    }
-    return api.json(req, dict(sorted(found.items())))
+
+    def render(out: ixn.IndexedIntentionMatches) -> Response:
+        matches = out.matches or []
+        if len(matches) != len(names):
+            raise HttpError(500, "internal error: match response count didn't match input count")
+        found = {
+            name: None if rows is None else Rows(rows, view)
+            for name, rows in zip(names, matches, strict=True)
+        }
+        return api.json(req, dict(sorted(found.items())), api.meta(out))
+
+    return api.query(methods.INTENTION_MATCH, request, render, cache=INTENTION_MATCH)
 
 
 async def check(api: HttpApi, req: ApiRequest) -> Response:

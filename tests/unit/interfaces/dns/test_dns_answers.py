@@ -640,3 +640,14 @@ def test_recursors_can_be_asked_in_random_order() -> None:
     for _ in range(20):
         ask("www.example.com")
     assert asked == set(servers)
+
+
+@pytest.mark.parametrize("kind", ["A", "SRV"])
+def test_an_answer_fits_the_clients_buffer_together_with_its_opt_record(kind: str) -> None:
+    """Consul #10009."""
+    ask, subnet = DnsHarness(FakeAgent(web=fleet(50))), dnslib.EDNSOption(8, b"\0\1\x18\0abc")
+    for size in range(600, 660, 3):
+        query = dnslib.DNSRecord.question("web.service.consul", kind)
+        query.add_ar(dnslib.EDNS0(udp_len=size, opts=[subnet]))
+        for _ in range(3):  # the later ones come from the cache
+            assert size - 70 < len(ask.raw(bytes(query.pack()))) <= size

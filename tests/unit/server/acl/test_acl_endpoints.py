@@ -103,8 +103,12 @@ def test_tokens_that_end() -> None:
     # Replication must have it until the primary deletes it.
     batch = r.ACLTokenBatchGetRequest(accessor_ids=[token.accessor_id])
     assert asked("TokenBatchRead", batch).tokens == [token]
-    with pytest.raises(ProconsulError, match="cannot be more than 24h0m0s in the future"):
-        asked.token(expiration_ttl_ns=25 * HOUR_NS)
+
+
+@pytest.mark.parametrize("ttl_ns", [25 * HOUR_NS, 2**63 - 1])
+def test_a_token_may_live_longer_than_a_day(ttl_ns: int) -> None:
+    """Consul #17066."""
+    assert Asked().token(expiration_ttl_ns=ttl_ns).expires_ns == NOW_NS + ttl_ns
 
 
 def test_clients_recognise_a_secondary_that_has_no_tokens_yet() -> None:
