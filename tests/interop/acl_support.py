@@ -16,6 +16,7 @@ from unittest import mock
 from agent_support import OURS, WITHOUT_USAGE, AgentProcess, until
 
 from proconsul.cli.main import main
+from proconsul.testing.trees import in_words_of_1_8
 
 MASTER = "11111111-2222-3333-4444-555555555555"  # a secret of tests
 _ID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
@@ -81,6 +82,15 @@ def acl_ready(agent: AgentProcess) -> AgentProcess:
 
 def as_in_1_8(path: str, status: int, text: str) -> tuple[int, str]:
     """Undoes what later versions changed under ACLs. Lists of commands are passed with their route."""
+    text = in_words_of_1_8(text)
+    if status == 403 and "keyring denied" in text:
+        return 500, text
+    if (status, text) == (401, "Supplied token does not exist"):
+        return 403, "ACL not found"
+    if status == 404 and re.match(
+        "Requested (role|binding rule|auth method) does|Invalid URL path", text
+    ):
+        return 404, ""
     if status == 404 and text.startswith("Requested policy does not exist"):
         return 403, "ACL not found"
     if status == 404 and re.fullmatch(r"Cannot find [a-z ]+ to delete", text):

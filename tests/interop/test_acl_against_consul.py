@@ -139,6 +139,7 @@ def _played(agent: AgentProcess, steps: list[Step], saved: dict[str, str]) -> li
         if method == "DELETE" and status == 404 and text.startswith("Cannot find"):
             head = head | {"Content-Type": "application/json"}
         status, text = as_in_1_8(path, status, text)
+        head = head if text else head | {"Content-Type": ""}
         if status == 200 and method == "PUT" and isinstance(body, dict):
             row = json.loads(text)
             saved.setdefault(

@@ -49,10 +49,12 @@ class Server:
             path += ("&" if "?" in path else "?") + f"token={secret}"
         status, _, response = self.agent.request(method, f"/v1/{path}", body)
         if method == "GET" and path.partition("?")[0] in STATUS_ONLY:
-            return status, "" if status == 200 else response.decode()
+            return as_in_1_8(path, status, "" if status == 200 else response.decode())
         # A real client says of an error that it came by RPC, ours does not.
         text = response.decode(errors="replace").replace("rpc error making call: ", "")
-        status, text = as_in_1_8(path, status, text)
+        status, text = as_in_1_8(path, status, re.sub(r": Missing \w+:write on .*", "", text))
+        if path.startswith(("health/connect/", "health/ingress/")) and text == "Permission denied":
+            return 200, []  # before Consul 1.16
         text = re.sub(r"127\.\d+\.\d+\.\d+", "<address>", text)
         text = re.sub(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", "<id>", text)
         try:
@@ -175,12 +177,9 @@ def _tells_less(ours: tuple[int, Any], theirs: tuple[int, Any]) -> bool:
     """Whether ours keeps to itself what exists, where Consul tells callers who may not see it."""
     (status, response), text = ours, str(theirs[1])
     if response == "Permission denied":
-        named = f"{response}: Missing service:write on web"
         unknown = "ACL not found"  # to servers is the agent's own master token, of which ours know
         return (
-            theirs[0] == 404
-            or text in (named, unknown)
-            or text.startswith(("Unknown serv", "Unknown ch"))
+            theirs[0] == 404 or text == unknown or text.startswith(("Unknown serv", "Unknown ch"))
         )
     if status == 404:  # to those who see the node, a hidden service is one that does not exist
         return theirs == (403, "Permission denied")

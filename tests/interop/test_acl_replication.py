@@ -79,7 +79,7 @@ def test_what_the_secondary_writes_comes_back_from_the_primary(pair: Pair) -> No
     for agent in pair:
         put = lambda key, agent=agent: call(agent, "PUT", f"/v1/kv/{key}", "1", secret)  # noqa: E731
         until(lambda put=put: put("a/b")[0] == 200)
-        assert put("c")[::2] == (403, "Permission denied")
+        assert as_in_1_8("", *put("c")[::2]) == (403, "Permission denied")
         assert call(agent, "PUT", "/v1/kv/a/b", "1", "")[0] == 403
     clone = call_json(secondary, "PUT", f"/v1/acl/token/{accessor}/clone", {"Description": "c"})
     call_json(secondary, "PUT", f"/v1/acl/token/{accessor}", {"Description": "h"})

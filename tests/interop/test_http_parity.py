@@ -20,7 +20,7 @@ from acl_support import as_in_1_8
 from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, until
 from parity_steps import GROUPS, NOBODY, Step
 
-from proconsul.testing.trees import as_of_1_8, differences
+from proconsul.testing.trees import as_of_1_8, differences, in_words_of_1_8
 
 pytestmark = needs_consul
 
@@ -75,6 +75,10 @@ DIVERGENCES = {
     r'"Session": "x"': r"invalid session",
     r"\$\{bad": r"Bad format",
     r"/v1/txn": r"too many operations \(129 > 128\)",
+    # Since Consul 1.16, a token that may not read the service is refused
+    r"health/(connect|ingress)/web$": r"ours (403|.Permission denied|'text/plain)|Effective-Consistency",
+    # Since Consul 1.11, settings that a write omits get their defaults
+    r"GET /v1/operator/autopilot/configuration": r"theirs ('0s'|0|False)$",
     r"agent/join/": r"Failed to",
     r"/catalog/register": r"Must provide service name .* object missing primary index",
     r'/acl/token.*"Name"': r"Names of tokens are not supported",
@@ -148,8 +152,12 @@ class Side:
             return BROKEN_OFF
         if response.startswith(b"Cannot find") and step.method == "DELETE" and status == 404:
             headers = {**headers, "Content-Type": "application/json"}
-        if target.startswith(("/v1/acl/", "/v1/agent/service/", "/v1/agent/check/")):
+        if target.startswith(
+            ("/v1/acl/", "/v1/agent/service/", "/v1/agent/check/", "/v1/operator/keyring")
+        ):
             status, text = as_in_1_8(target, status, response.decode())
+            if response and not text:
+                del headers["Content-Type"]
             response = text.encode()
         for name, field in (step.save or {}).items():
             self.saved[name] = str(json.loads(response)[field]) if status == 200 else NOBODY
@@ -177,6 +185,7 @@ class Side:
         return self._text(value) if isinstance(value, str) else value
 
     def _text(self, text: str) -> str:
+        text = in_words_of_1_8(text)
         text = text.replace(self.agent.address, "<address>")
         text = UUID.sub(lambda m: self.names.setdefault(m[0], f"<id {len(self.names)}>"), text)
         text = re.sub(r"\b(?:[0-9a-f]{2}:){7,}[0-9a-f]{2}\b", "<fingerprint>", text)

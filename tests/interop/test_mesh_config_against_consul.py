@@ -6,13 +6,15 @@ count what else happens on a server) are put aside. Costs two agents of each kin
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
-from agent_support import OURS, THEIRS, AgentProcess, Agents, both_alone, needs_consul, until
+from agent_support import OURS, THEIRS, AgentProcess, Agents, both_alone, needs_consul, ready, until
 
 from proconsul.domain.intention import Intention, with_hash
 from proconsul.interfaces.http.intentions import view
@@ -379,15 +381,25 @@ OVERRIDES: tuple[Any, ...] = (
 )  # fmt: skip
 
 
-def test_discovery_chains(pair: Pair) -> None:
-    """Also the hashes, of which proxies make the names of their clusters."""
+def test_discovery_chains(pair: Pair, tmp_path: Path) -> None:
+    """Also the hashes, of which proxies make the names of their clusters.
+
+    Our own API shows today's form, so a client of Consul 1.8 reads the chains from our server.
+    """
     for entry in CHAIN_ENTRIES:
         compare(pair, "PUT", CONFIG, entry)
-    for name in CHAINS:
-        compare(pair, "GET", f"{CHAIN}/{name}")
+    requests = [("GET", f"{CHAIN}/{name}", None) for name in CHAINS]
     for name in ("top", "far", "dcs", "nothing"):
-        for body in OVERRIDES:
-            compare(pair, "POST", f"{CHAIN}/{name}", body)
+        requests += [("POST", f"{CHAIN}/{name}", body) for body in OVERRIDES]
+    with closing(Agents(tmp_path)) as agents:
+        client = ready(agents.client(THEIRS, "old", pair[0]))
+        for request in requests:
+            if asked(pair[0], *request)[0] != 200:
+                compare(pair, *request)
+                continue
+            ours, theirs = (json.loads(asked(agent, *request)[1]) for agent in (client, pair[1]))
+            assert ours == theirs, request
+        client.put("/v1/agent/leave")
     compare(pair, "PUT", f"{CHAIN}/x")
 
 

@@ -44,6 +44,8 @@ from proconsul.wire.raft import Configuration, RaftPeer, Suffrage
 class Only:
     """May do everything with names that begin with `ok`, and nothing else."""
 
+    require = Authorizer.require
+
     def __getattr__(self, right: str) -> Callable[..., bool]:
         if right.endswith("_any"):
             return lambda *_prefix: True

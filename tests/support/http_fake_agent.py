@@ -179,6 +179,9 @@ class FakeAgent:
     def known(self, token: str) -> Authorizer | None:
         return NOBODY if token == "nobody" else None
 
+    def accessor(self, token: str) -> str:
+        return ""
+
     async def authorizer(self, token: str) -> Authorizer:
         if token == "bad":
             raise DomainError("ACL not found")

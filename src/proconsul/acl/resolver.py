@@ -157,6 +157,11 @@ class TokenResolver:
             return is_final, token
         return cached.value is not None, cached.value
 
+    def accessor(self, secret: str) -> str:
+        """Returns the accessor ID of a token, or "" if this agent does not know it."""
+        token = self.peek(secret or ANONYMOUS_SECRET)[1]
+        return token.accessor_id if token else ""
+
     async def roles_of(self, secret: str) -> tuple[ACLToken, list[ACLRole]]:
         """Returns a token and its roles.
 

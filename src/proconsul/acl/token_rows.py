@@ -42,6 +42,10 @@ class TokenSource(Protocol):
 
     def role(self, role_id: str) -> tuple[bool, ACLRole | None]: ...
 
+    def needs_bootstrap(self) -> bool:
+        """Returns True if it is known that nobody has created the first token yet."""
+        ...
+
     def on_change(self, callback: Callable[[], None]) -> None:
         """Calls `callback` once, as soon as any result may have changed."""
         ...
@@ -58,6 +62,9 @@ class NothingKnown:
 
     def role(self, _role_id: str) -> tuple[bool, ACLRole | None]:
         return False, None
+
+    def needs_bootstrap(self) -> bool:
+        return False
 
     def on_change(self, callback: Callable[[], None]) -> None:
         """Nothing ever changes."""
@@ -81,7 +88,8 @@ class TokenRows:
             if not is_final:
                 token = await self._remote.token(secret, until)
             if token is None:
-                raise errors.AclNotFoundError
+                cause = errors.NOT_BOOTSTRAPPED if self._source.needs_bootstrap() else ""
+                raise errors.AclNotFoundError(cause)
             now_ns, ends_ns = self._env.unix_ns(), token.expires_ns
             if ends_ns is not None:
                 if ends_ns < now_ns:

@@ -24,7 +24,7 @@ from proconsul.domain.catalog import (
     is_reserved_check,
 )
 from proconsul.domain.definitions import CheckType, UnknownIdError
-from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.errors import DomainError, MissingPermissionError, PermissionDeniedError
 from proconsul.util.errors import ProconsulError
 from proconsul.util.goquote import go_quote
 
@@ -69,6 +69,10 @@ class Access:
             return self._master
         return self._resolver.known(token)
 
+    def accessor(self, token: str) -> str:
+        """Returns the accessor ID of a token that was just resolved, or "" if it has none."""
+        return self._resolver.accessor(token)
+
     def has_been_valid(self, token: str) -> bool:
         """Returns True if the token is known to have existed, and so identifies a client. It grants nothing.
 
@@ -101,10 +105,10 @@ class Access:
     # -- endpoints -------------------------------------------------------------------------
 
     async def require_agent_read(self, token: str) -> None:
-        _require((await self.authorizer(token)).agent_read(self._node))
+        (await self.authorizer(token)).require("agent:read", self._node)
 
     async def require_agent_write(self, token: str) -> None:
-        _require((await self.authorizer(token)).agent_write(self._node))
+        (await self.authorizer(token)).require("agent:write", self._node)
 
     async def require_federation_read(self, token: str) -> None:
         """Requires `operator:read` or the agent's master token.
@@ -123,7 +127,7 @@ class Access:
         return authorizer
 
     async def require_operator_write(self, token: str) -> None:
-        _require((await self.authorizer(token)).operator_write())
+        (await self.authorizer(token)).require("operator:write")
 
     async def visible_service(self, token: str, service_id: str) -> NodeService | None:
         """A service that the caller may read; hidden ones are answered as those that do not exist.
@@ -152,7 +156,7 @@ class Access:
 
     async def services_named(self, token: str, name: str) -> list[NodeService]:
         """All instances of a service on this agent, sorted by ID."""
-        _require((await self.authorizer(token)).service_read(name))
+        (await self.authorizer(token)).require("service:read", name)
         found = [service for service in self._local.services().values() if service.service == name]
         return sorted(found, key=lambda service: service.id)
 
@@ -191,13 +195,13 @@ class Access:
         service_id = service.id or service.service
         existing = self._local.service(service_id)
         if existing is not None and not authorizer.service_write(existing.service):
-            raise _missing("service", service.service)
+            raise MissingPermissionError("service:write", service.service)
         names = [service.service]
         if service.kind == CONNECT_PROXY:
             names.append(service.proxy.destination_service_name)
         for name in names:
             if not authorizer.service_write(name):
-                raise _missing("service", name)
+                raise MissingPermissionError("service:write", name)
         approved = raw_settings_of(existing.proxy) if existing else ()
         authorize_raw_settings(authorizer, raw_settings_of(service.proxy), approved)
         for check_id in check_ids:
@@ -228,7 +232,7 @@ class Access:
     def authorize_maintenance(self, authorizer: Authorizer, service_id: str | None) -> None:
         """Requires permission to begin or end maintenance of a service, or of the node for None."""
         if service_id is None:
-            _require(authorizer.node_write(self._node))
+            authorizer.require("node:write", self._node)
         else:
             self.authorize_service_update(authorizer, service_id)
 
@@ -274,18 +278,14 @@ class Access:
         """
         if service and not authorizer.service_write(service):
             raise (
-                _missing("service", service)
+                MissingPermissionError("service:write", service)
                 if authorizer.service_read(service)
                 else PermissionDeniedError()
             )
         if not service and not authorizer.node_write(self._node):
-            raise _missing("node", self._node)
+            raise MissingPermissionError("node:write", self._node)
 
 
 def _require(allowed: bool) -> None:
     if not allowed:
         raise PermissionDeniedError
-
-
-def _missing(resource: str, name: str) -> PermissionDeniedError:
-    return PermissionDeniedError(f"Missing {resource}:write on {name}")

@@ -168,6 +168,7 @@ class Agent:
             node_meta=settings.node_meta,
             discard_check_output=settings.discard_check_output,
             cache=settings.cache,
+            shown=settings.shown,
         )
         self.registrations.reconfigure(settings)
         self.cache.reconfigure(settings.cache)

@@ -28,6 +28,7 @@ from proconsul.agent.core import AgentCore
 from proconsul.agent.tokens import AgentTokens
 from proconsul.app import build
 from proconsul.app.auto_reload import reload_when_changed
+from proconsul.app.debug_config import debug_config
 from proconsul.app.http import HttpInterface, watch_plans
 from proconsul.app.joining import Joining
 from proconsul.app.readiness import wait_alone, wait_for_cluster
@@ -37,7 +38,7 @@ from proconsul.app.xds import serve_xds
 from proconsul.cluster.identity import Identity
 from proconsul.config.load import load_config
 from proconsul.config.model import AgentConfig
-from proconsul.config.reload import reloadable
+from proconsul.config.reload import reloadable, with_reloaded
 from proconsul.runtime import memory, systemd
 from proconsul.runtime.open_files import AGENT_FILES, allow_open_files
 from proconsul.runtime.scope import TaskScope
@@ -110,6 +111,8 @@ class _Process:
         self._ended = asyncio.Event()
         self._exit_status = 0
         self._signals = 0
+        self._in_effect: AgentConfig | None = None
+        """After a reload: the configuration without the changes that need a restart."""
         self._http: HttpInterface | None = None
         self._automatic: AutoEncrypt | None = None
         self._secure: SecurePorts | None = None
@@ -354,7 +357,8 @@ class _Process:
         if self._dns is not None:
             await self._dns.reload(new)
         agent = self._agent
-        agent.reconfigure(build.agent_settings(new))
+        self._in_effect = with_reloaded(self._in_effect or old, new)
+        agent.reconfigure(replace(build.agent_settings(new), shown=debug_config(self._in_effect)))
         await agent.redefine(services, checks)
         if self._http is not None:
             self._http.watch(plans)

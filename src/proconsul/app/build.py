@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
+from proconsul import CONSUL_VERSION
 from proconsul.acl.settings import AclSettings
 from proconsul.agent.cache import CacheOptions
 from proconsul.agent.checks.probes import AgentTls
@@ -187,7 +188,11 @@ def agent_settings(config: AgentConfig) -> AgentSettings:
         is_server=config.server,
         address=config.addresses.advertise,
         tagged_addresses=config.addresses.tagged,
-        node_meta={"consul-network-segment": "", **config.node_meta},
+        node_meta={
+            "consul-network-segment": "",
+            "consul-version": CONSUL_VERSION,
+            **config.node_meta,
+        },
         locality=Locality(**config.locality) if any(config.locality.values()) else None,
         data_dir=data_dir(config),
         grpc_port=config.ports.grpc,

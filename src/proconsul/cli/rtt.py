@@ -8,6 +8,7 @@ from proconsul.cli.client import Client
 from proconsul.cli.command import CLIENT_FLAGS, Command, connect, out
 from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.config.goflags import Parsed, bool_flag
+from proconsul.util.gocase import equal_fold
 from proconsul.util.goquote import go_quote
 
 Pair = tuple[dict[str, Any] | None, dict[str, Any] | None]
@@ -45,9 +46,9 @@ def _wan(client: Client, nodes: list[str]) -> Pair:
     for datacenter in client.get("/v1/coordinate/datacenters") or ():
         area = areas.setdefault(datacenter["AreaID"], {})
         for entry in datacenter["Coordinates"] or ():
-            area[entry["Node"], datacenter["Datacenter"]] = entry["Coord"]
+            area[entry["Node"].lower(), datacenter["Datacenter"]] = entry["Coord"]
     for area in areas.values():
-        first, second = (area.get((node, dc)) for node, dc in wanted)
+        first, second = (area.get((node.lower(), dc)) for node, dc in wanted)
         if first is not None and second is not None:
             return first, second
     return None, None
@@ -58,7 +59,7 @@ def _lan(client: Client, nodes: list[str]) -> Pair:
     sets: list[dict[str, dict[str, Any]]] = [{}, {}]
     for entry in client.get("/v1/coordinate/nodes") or ():
         for node, found in zip(nodes, sets, strict=True):
-            if entry["Node"] == node:
+            if equal_fold(entry["Node"], node):
                 found[entry["Segment"]] = entry["Coord"]
     first, second = sets
     segment = next(iter(first), "") if len(first) == 1 else ""

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
+
+from msgspec.structs import replace
 
 from proconsul.config.model import AgentConfig, Dns
 from proconsul.util.section import Section
+
+S = TypeVar("S", bound=Section)
 
 _RELOADABLE = frozenset(
     {
@@ -52,6 +56,18 @@ def reloadable(old: AgentConfig, new: AgentConfig) -> Changes:
         known = any(".".join(parts[:n]) in _RELOADABLE for n in range(1, len(parts) + 1))
         (changes.reloadable if known else changes.needs_restart).append(path)
     return changes
+
+
+def with_reloaded(running: S, new: S, prefix: str = "") -> S:
+    """Returns the configuration that is in effect after a reload. Other changes wait for a restart."""
+    changes = {}
+    for name in running.__struct_fields__:
+        before, after = getattr(running, name), getattr(new, name)
+        if prefix + name in _RELOADABLE:
+            changes[name] = after
+        elif isinstance(before, Section) and isinstance(after, Section):
+            changes[name] = with_reloaded(before, after, f"{prefix}{name}.")
+    return replace(running, **changes)
 
 
 def _differences(old: Section, new: Section, prefix: str) -> list[str]:

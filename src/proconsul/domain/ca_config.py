@@ -28,6 +28,7 @@ DEFAULTS: dict[str, Any] = {
     "RotationPeriod": "2160h",
     "LeafCertTTL": "72h",
     "IntermediateCertTTL": "8760h",
+    "RootCertTTL": "87600h",
 }
 """The settings of a new configuration."""
 KEY_BITS_MAX = 8192

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from proconsul.util.defaults import TOKEN_ANONYMOUS_ID
 from proconsul.util.errors import ProconsulError
+from proconsul.util.goquote import go_quote
 
 NO_LEADER = "No cluster leader"
 DEPOSED = f"{NO_LEADER}: this server has just lost its leadership, send the write again"
@@ -21,6 +23,9 @@ RETRY_LATER = (
 QUERY_NOT_FOUND = "Query not found"
 PERMISSION_DENIED = "Permission denied"
 ACL_NOT_FOUND = "ACL not found"
+NOT_BOOTSTRAPPED = (
+    "ACL system must be bootstrapped before making any requests that require authorization"
+)
 CONNECT_DISABLED = "Connect must be enabled in order to use this endpoint"
 ACL_DISABLED = "ACL support disabled"
 ACL_ROOT_DENIED = "Cannot resolve root ACL"
@@ -93,9 +98,30 @@ class PermissionDeniedError(DomainError):
         super().__init__(f"{PERMISSION_DENIED}: {cause}" if cause else PERMISSION_DENIED)
 
 
+class MissingPermissionError(PermissionDeniedError):
+    """A token lacks a permission such as `key:read`. `name` must not be hidden from the caller."""
+
+    def __init__(self, permission: str, name: str = "") -> None:
+        self._lack = f"lacks permission '{permission}'" + (f" on {go_quote(name)}" if name else "")
+        super().__init__(f"token {self._lack}")
+
+    def for_token(self, accessor: str) -> PermissionDeniedError:
+        """Returns the error in Consul's words, which name the token. `accessor` is empty if unknown.
+
+        Tokens with equal rules share their authorizer and their queries, so this is added at the edge.
+        """
+        if accessor == TOKEN_ANONYMOUS_ID:
+            return PermissionDeniedError(
+                f"anonymous token {self._lack}. The anonymous token is used implicitly when a request "
+                "does not specify a token."
+            )
+        token = f"token with AccessorID '{accessor}'" if accessor else "token"
+        return PermissionDeniedError(f"{token} {self._lack}")
+
+
 class AclNotFoundError(DomainError):
-    def __init__(self) -> None:
-        super().__init__(ACL_NOT_FOUND)
+    def __init__(self, cause: str = "") -> None:
+        super().__init__(f"{cause}: {ACL_NOT_FOUND}" if cause else ACL_NOT_FOUND)
 
 
 def is_no_leader(error: BaseException) -> bool:

@@ -106,4 +106,4 @@ class DiscoveryChainRequest(QueryOptions, frozen=True, gc=False):
     evaluate_in_partition: str | UnsetType = UNSET
     """Callers that send this field, even if it is empty, get today's form of the chain."""
     any_form: bool | UnsetType = UNSET
-    """Asks for today's form if the datacenter follows the rules of Consul 1.16."""
+    """Asks for today's form, but accepts the one that a server of Consul 1.8 gives."""

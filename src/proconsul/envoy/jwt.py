@@ -24,6 +24,7 @@ from proconsul.envoy.assembly import Part
 from proconsul.envoy.clusters import duration
 from proconsul.envoy.endpoints import ClusterEndpoint, Priority, assignment
 from proconsul.envoy.resources import XdsResource, edit_configs, pack
+from proconsul.util.address import is_ip
 
 JWT_FILTER = "envoy.filters.http.jwt_authn"
 SYSTEM_ROOTS = "/etc/ssl/certs/ca-certificates.crt"
@@ -151,6 +152,8 @@ def keys_cluster(entry: p.JWTProviderConfigEntry) -> Part:
     timeout_s = wanted.connect_timeout_ns / 1e9 or clusters.CONNECT_TIMEOUT_S
     cluster = clusters.new_cluster(f"jwks_cluster_{entry.name}", timeout_s)
     cluster.type, cluster.dns_lookup_family = wanted.discovery_type or "STRICT_DNS", "V4_PREFERRED"
+    if wanted.discovery_type == "STATIC" and not is_ip(host):  # Envoy would reject the cluster
+        cluster.type = "STRICT_DNS"
     endpoints, _ = assignment(cluster.name, (Priority((ClusterEndpoint(host, port),)),))
     cluster.load_assignment.MergeFromString(endpoints.body)
     if remote.uri.startswith("https://"):

@@ -182,9 +182,13 @@ class Forwarder:
         rng: Rng,
         token_watches: TokenWatches | None = None,
         check_write: Callable[[str, Any], None] = lambda _datacenter, _request: None,
+        accessor: Callable[[str], str] = lambda _token: "",
     ) -> None:
-        """`check_write(datacenter, request)` raises if a write must not be sent to the servers there."""
-        self._check_write = check_write
+        """`check_write(datacenter, request)` raises if a write must not be sent to the servers there.
+
+        `accessor(token)` returns the ID by which errors name a token.
+        """
+        self._check_write, self._accessor = check_write, accessor
         self.interceptor: Interceptor | None = None
         self._token_watches = token_watches or TokenWatches(server.resolve_token_later)
         self._config, self._server, self._table = config, server, table
@@ -417,6 +421,8 @@ class Forwarder:
         before = None if budget_s.get() == limit_s else budget_s.set(limit_s)
         try:
             return await endpoint.handler(request, call)
+        except errors.MissingPermissionError as error:
+            raise error.for_token(self._accessor(getattr(request, "token", ""))) from None
         finally:
             if before is not None:
                 budget_s.reset(before)

@@ -192,6 +192,7 @@ class Server:
             self.context.rng,
             self.acl.watches,
             self.routes.check_write,
+            self.acl.accessor,
         )
 
     def _leader_routines(self) -> LeaderRoutines:

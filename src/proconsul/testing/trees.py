@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from functools import cache
 from importlib import import_module
@@ -11,8 +12,35 @@ from typing import Any
 from proconsul.domain.base import GoStruct
 from proconsul.domain.fields import Tag, tagged
 
-_LATER_IN_VIEWS = frozenset({"Datacenter", "Interval", "Timeout", "ExposedPort"})
+_LATER_IN_VIEWS = frozenset(
+    {"Datacenter", "Interval", "Timeout", "ExposedPort", "consul-version", "RootCertTTL"}
+)
 """Later fields that handlers add to their responses, and that no struct declares as such."""
+
+_LATER_WORDS = (
+    (
+        r"Permission denied: [^:]*lacks permission 'keyring:read'[^)]*",
+        "Reading keyring denied by ACLs",
+    ),
+    (
+        r"Permission denied: [^:]*lacks permission 'keyring:write'[^)]*",
+        "Modifying keyring denied due to ACLs",
+    ),
+    (r"""(?<=Permission denied): [^:]*lacks permission '\w+:\w+'( on \\?"[^"]*")?""", ""),
+    (r"\. The anonymous token is used implicitly [a-z ]+\.", ""),
+    (r"ACL system must be bootstrapped [a-z ]+: ", ""),
+    (r"(?<=Only )lowercase ", ""),
+    (r"(?<=Matched )L4 ", ""),
+    (r"(?<=^Consul Agent): UI disabled.*", ""),
+    (r"(?<=\.default)\.default\b", ""),  # the partition in the IDs of a discovery chain
+)
+
+
+def in_words_of_1_8(text: str) -> str:
+    """Undoes what later versions have added to messages and IDs."""
+    for pattern, replacement in _LATER_WORDS:
+        text = re.sub(pattern, replacement, text)
+    return text
 
 
 def as_of_1_8(ours: Any, theirs: Any) -> Any:
@@ -23,7 +51,15 @@ def as_of_1_8(ours: Any, theirs: Any) -> Any:
     """
     if ours == theirs or type(ours) is not type(theirs):
         return ours
+    if isinstance(ours, str) and in_words_of_1_8(ours) == theirs:
+        return theirs
     if isinstance(ours, dict):
+        ours = {
+            key if key in theirs else in_words_of_1_8(key): value for key, value in ours.items()
+        }
+        if "SourceName" in ours and not theirs.get("Meta", True):
+            # Intentions used to show empty metadata. It is inserted at the same place.
+            ours = {key: theirs[key] for key in theirs if key in ours or key == "Meta"} | ours
         return {
             key: as_of_1_8(value, theirs.get(key))
             for key, value in ours.items()

@@ -11,6 +11,7 @@ TLS_MIN_VERSION = "tls12"
 METRICS_PREFIX = "consul"
 SYSLOG_FACILITY = "LOCAL0"
 
+TOKEN_ANONYMOUS_ID = "00000000-0000-0000-0000-000000000002"  # an accessor ID, not a secret
 ANONYMOUS_SECRET = "anonymous"
 """The secret of the token that applies to requests without one."""
 ACL_DEFAULT_POLICY = "allow"

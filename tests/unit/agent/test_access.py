@@ -51,6 +51,9 @@ class Tokens:
     def role(self, _role_id: str) -> tuple[bool, ACLRole | None]:
         return True, None
 
+    def needs_bootstrap(self) -> bool:
+        return False
+
     def on_change(self, callback: Callable[[], None]) -> None:
         pass
 
@@ -96,39 +99,45 @@ async def run_check(
     authorize(await access.authorizer(token), subject)
 
 
+def lacks(resource: str, name: str, level: str = "write") -> str:
+    return f"token lacks permission '{resource}:{level}' on \"{name}\""
+
+
 PROXY = service(
     "web", kind=c.CONNECT_PROXY, proxy=c.ConnectProxyConfig(destination_service_name="db")
 )
 Ask = Callable[[Access, str], Awaitable[None]]
 CASES: list[tuple[Ask, dict[str, str]]] = [
     (lambda a, t: a.require_service_write(t, service("web")),
-     {"web": "", "db": "Missing service:write on web"}),
+     {"web": "", "db": lacks("service", "web")}),
     (lambda a, t: a.require_service_write(t, service("db", id="web1")),
-     {"db": "Missing service:write on db", "web": "Missing service:write on db"}),
-    (lambda a, t: a.require_service_write(t, PROXY), {"web": "Missing service:write on db"}),
+     {"db": lacks("service", "db"), "web": lacks("service", "db")}),
+    (lambda a, t: a.require_service_write(t, PROXY), {"web": lacks("service", "db")}),
     (lambda a, t: a.require_service_write(t, service("db", id="d"), ["up"]), {"db": "-"}),
     (lambda a, t: a.require_service_write(t, service("db", id="d"), ["disk"]),
-     {"db": "Missing node:write on me"}),
+     {"db": lacks("node", "me")}),
     (lambda a, t: a.require_service_write(t, service("db", id="d"), ["_service_maintenance:web1"]),
-     {"db": "Missing node:write on me"}),
+     {"db": lacks("node", "me")}),
     (lambda a, t: a.require_service_write(t, service("web", id="web1"), ["up", "new"]), {"web": ""}),
     (lambda a, t: run_check(a, t, a.authorize_service_update, "web1"),
-     {"web": "", "db": "-", "reader": "Missing service:write on web"}),
+     {"web": "", "db": "-", "reader": lacks("service", "web")}),
     (lambda a, t: run_check(a, t, a.authorize_check, check(check_id="new", service_id="web1")),
-     {"web": "", "node": "-", "reader": "Missing service:write on web"}),
+     {"web": "", "node": "-", "reader": lacks("service", "web")}),
     (lambda a, t: run_check(a, t, a.authorize_check, check(check_id="new")),
-     {"node": "", "web": "Missing node:write on me"}),
+     {"node": "", "web": lacks("node", "me")}),
     (lambda a, t: run_check(a, t, a.authorize_check, check(check_id="up")),
-     {"node": "-", "web": "Missing node:write on me"}),
+     {"node": "-", "web": lacks("node", "me")}),
     (lambda a, t: run_check(a, t, a.authorize_check_update, "up"), {"web": "", "node": "-"}),
     (lambda a, t: run_check(a, t, a.authorize_check_update, "disk"),
-     {"node": "", "web": "Missing node:write on me"}),
-    (lambda a, t: a.require_agent_read(t), {"agent": "", "master": "", "web": "-"}),
-    (lambda a, t: a.require_agent_write(t), {"agent": "-", "master": ""}),
-    (lambda a, t: a.require_operator_write(t), {"operator": "", "master": "-", "": "-"}),
+     {"node": "", "web": lacks("node", "me")}),
+    (lambda a, t: a.require_agent_read(t), {"agent": "", "master": "", "web": lacks("agent", "me", "read")}),
+    (lambda a, t: a.require_agent_write(t), {"agent": lacks("agent", "me"), "master": ""}),
+    (lambda a, t: a.require_operator_write(t),
+     {"operator": "", **dict.fromkeys(("master", ""), "token lacks permission 'operator:write'")}),
     (lambda a, t: a.require_federation_read(t),
      {"operator": "", "master": "", "agent": 'the token needs operator = "read"'}),
-    (lambda a, t: run_check(a, t, a.authorize_maintenance, None), {"node": "", "master": "-"}),
+    (lambda a, t: run_check(a, t, a.authorize_maintenance, None),
+     {"node": "", "master": lacks("node", "me")}),
 ]  # fmt: skip
 
 

@@ -35,7 +35,7 @@ def test_the_root_leads_to_an_enabled_console(flag: str) -> None:
 @pytest.mark.parametrize("flags", [(), ("-dev", "-hcl=ui = false")])
 def test_a_disabled_console_does_not_exist(flags: tuple[str, ...]) -> None:
     api = agent(*flags)
-    assert get(api, "/").body == b"Consul Agent"
+    assert get(api, "/").body.startswith(b"Consul Agent: UI disabled")
     assert get(api, "/ui/").status == 404
 
 

@@ -23,6 +23,7 @@ from proconsul.runtime.scheduler import checkpoint
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.util.defaults import QUERY_RETRY_S
 from proconsul.util.errors import ProconsulError
+from proconsul.util.gocase import equal_fold
 from proconsul.util.goquote import go_quote
 
 REFRESH_S = 60.0
@@ -186,7 +187,7 @@ def evaluate(
     output, found = "No checks found.", False
     failing: tuple[tuple[bool, int], HealthCheck] | None = None
     for check in checks:
-        if spec.how.alias_node and check.node != spec.how.alias_node:
+        if spec.how.alias_node and not equal_fold(check.node, spec.how.alias_node):
             continue
         own = check.service_id == spec.how.alias_service
         if check.service_id and not own:

@@ -18,7 +18,7 @@ from proconsul.domain import mesh_requests as mr
 from proconsul.domain import spiffe
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.enforce import ACLAuthorizationRequest, RemoteACLAuthorizationRequest
-from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.errors import MissingPermissionError
 from proconsul.rpc import methods
 from proconsul.rpc.caller import RpcCaller
 from proconsul.util.errors import ProconsulError
@@ -71,7 +71,7 @@ class AgentConnect:
             )
             allowed = any(result.allow for result in results or ())
         if not allowed:
-            raise PermissionDeniedError
+            raise MissingPermissionError("service:write", request.service)
 
     async def authorize(
         self, target: str, client_uri: str, token: str
@@ -88,8 +88,7 @@ class AgentConnect:
             raise AuthorizeRequestError("ClientCertURI not a valid Connect identifier") from None
         if not isinstance(client, spiffe.SpiffeServiceId):
             raise AuthorizeRequestError("ClientCertURI not a valid Service identifier")
-        if not (await self._authorizer(token)).service_write(target):
-            raise PermissionDeniedError
+        (await self._authorizer(token)).require("service:write", target)
         intentions, removed, meta = await self._intentions(target, token)
         if client.datacenter in removed:
             return (
@@ -101,7 +100,8 @@ class AgentConnect:
             return False, "Only services of the namespace default may connect", meta
         for intention in intentions:
             if (allowed := ixn.decides(intention, client.namespace, client.service)) is not None:
-                reason = f"Matched intention: {intention.summary}"
+                layer = "L7" if intention.permissions else "L4"
+                reason = f"Matched {layer} intention: {intention.summary}"
                 if condition := intention.unsupported_condition:
                     reason += f", which denies because {condition} is not supported"
                 elif intention.jwt:
@@ -109,8 +109,6 @@ class AgentConnect:
                 return allowed, reason, meta
         if self._default_policy:
             return self._default_policy == "allow", "Default intention policy", meta
-        if not self._identity.acls_enabled:
-            return True, "ACLs disabled, access is allowed by default", meta
         allowed = (await self._authorizer("")).intention_default_allow()
         return allowed, "Default behavior configured by ACLs", meta
 

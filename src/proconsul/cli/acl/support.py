@@ -13,13 +13,14 @@ from proconsul.cli.client import Client
 from proconsul.cli.command import load_data, out
 from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, strings_flag
+from proconsul.util import defaults
 from proconsul.util.goquote import go_quote
 
 AclRow = dict[str, Any]
 
 FORMAT_FLAG = string_flag("format", "Output format {pretty|json}", "pretty")
 POLICY_MANAGEMENT_ID = "00000000-0000-0000-0000-000000000001"
-TOKEN_ANONYMOUS_ID = "00000000-0000-0000-0000-000000000002"  # an id, no secret
+TOKEN_ANONYMOUS_ID = defaults.TOKEN_ANONYMOUS_ID
 _ID_LENGTH = 36
 
 

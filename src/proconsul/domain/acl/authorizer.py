@@ -10,6 +10,7 @@ prefix.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Literal, TypeAlias
 
 from typing_extensions import override
 
@@ -33,11 +34,18 @@ from proconsul.domain.acl.rules import (
     Rules,
     merge_rules,
 )
-from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.errors import MissingPermissionError, PermissionDeniedError
 from proconsul.util.defaults import ANONYMOUS_SECRET
 
 UNPRIVILEGED_BYTES_MAX, UNPRIVILEGED_VALUES_MAX = 64 * 1024, 16_384
 """Larger requests are decoded only after `require_for_large_request`."""
+
+Permission: TypeAlias = Literal[
+    "acl:read", "acl:write", "agent:read", "agent:write", "intention:read", "intention:write", "key:list",
+    "key:read", "key:write", "mesh:write", "node:read", "node:write", "operator:read", "operator:write",
+    "service:read", "service:write", "session:write",
+]  # fmt: skip
+"""Each is checked by the method of that name, such as `Authorizer.key_read`."""
 
 
 def _intentions(rules: Iterable[Rule]) -> Iterable[Rule]:
@@ -80,6 +88,11 @@ class Authorizer:
     def reports_filtering(self, token: str) -> bool:
         """Returns True if the sender of `token` may learn that rows were hidden. Anonymous ones may not."""
         return token not in {"", ANONYMOUS_SECRET} and not self.is_unrestricted()
+
+    def require(self, permission: Permission, *name: str) -> None:
+        """Raises `MissingPermissionError`, which shows the resource's `name`. Take that from the request."""
+        if not getattr(self, permission.replace(":", "_"))(*name):
+            raise MissingPermissionError(permission, *name)
 
     def acl_read(self) -> bool:
         return self._acl >= MAY_READ

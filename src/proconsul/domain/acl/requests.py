@@ -10,7 +10,7 @@ from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL
 from proconsul.domain.base import GoStruct, Int64, Uint64
 from proconsul.domain.federation import ZERO_TIME
-from proconsul.domain.fields import Tag
+from proconsul.domain.fields import Later, Tag
 from proconsul.domain.options import DCSpecificRequest, QueryMeta, QueryOptions, WriteRequest
 
 
@@ -327,6 +327,7 @@ class ACLReplicationStatus(GoStruct, frozen=True, gc=False):
     replicated_token_index: Uint64 = 0
     raw_last_success: Raw = ZERO_TIME
     raw_last_error: Raw = ZERO_TIME
+    last_error_message: Later[str] = UNSET
 
 
 class ACLRequest(_Write, frozen=True, gc=False):

@@ -19,11 +19,12 @@ from proconsul.domain.base import NIL, GoStruct, Int64, Uint64, bytes_of, raw_by
 from proconsul.domain.federation import ZERO_TIME
 from proconsul.domain.fields import Tag
 from proconsul.domain.json_view import DurationString
+from proconsul.util import defaults
 from proconsul.wire.gotime import ZERO_TIME_NS, decode_time
 
 POLICY_MANAGEMENT_ID = "00000000-0000-0000-0000-000000000001"
 POLICY_READ_ONLY_ID = "00000000-0000-0000-0000-000000000002"
-TOKEN_ANONYMOUS_ID = "00000000-0000-0000-0000-000000000002"  # an accessor ID, not a secret
+TOKEN_ANONYMOUS_ID = defaults.TOKEN_ANONYMOUS_ID
 RESERVED_PREFIX = "00000000-0000-0000-0000-0000000000"
 """IDs with this prefix belong to the system."""
 

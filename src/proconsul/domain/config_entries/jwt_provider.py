@@ -21,7 +21,6 @@ from proconsul.domain.config_entries.entry import ConfigEntry
 from proconsul.domain.config_entries.headers import HEADER_NAME
 from proconsul.domain.fields import Alias, Tag
 from proconsul.domain.levels import Level
-from proconsul.util.address import is_ip
 
 JWT_PROVIDER = "jwt-provider"
 CLOCK_SKEW_S = 30
@@ -216,7 +215,7 @@ def _local_problems(local: LocalJWKS) -> Iterator[str]:
 
 def _remote_problems(remote: RemoteJWKS) -> Iterator[str]:
     try:
-        host, _ = remote.address()
+        remote.address()
     except ValueError as error:
         yield f"Remote JWKS URI is {'invalid' if remote.uri else 'required'}: {error}"
         return
@@ -232,13 +231,8 @@ def _remote_problems(remote: RemoteJWKS) -> Iterator[str]:
         yield "CacheDuration, ConnectTimeout, BaseInterval and MaxInterval must be >= 0"
     if 0 < backoff.max_interval_ns < (backoff.base_interval_ns or BACKOFF_BASE_NS):
         yield "retry policy backoff's MaxInterval should be greater or equal to BaseInterval"
-    if cluster.discovery_type not in (
-        "",
-        "STRICT_DNS",
-        "LOGICAL_DNS",
-        "STATIC" if is_ip(host) else "",
-    ):
-        yield "unsupported jwks cluster discovery type: use STRICT_DNS, LOGICAL_DNS, or STATIC for an IP"
+    if cluster.discovery_type not in ("", "STRICT_DNS", "LOGICAL_DNS", "STATIC"):
+        yield "unsupported jwks cluster discovery type: use STRICT_DNS, LOGICAL_DNS, or STATIC"
     if cluster.tls_certificates:
         yield from _trust_problems(cluster.tls_certificates)
         if not remote.uri.startswith("https://"):

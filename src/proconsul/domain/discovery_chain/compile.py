@@ -34,6 +34,7 @@ from proconsul.domain.discovery_chain.graph import (
 )
 from proconsul.domain.discovery_chain.nearest import add_nearest
 from proconsul.domain.fields import Later
+from proconsul.domain.golang.hashstructure import NamedStruct, go_hash
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
 from proconsul.util.goquote import go_quote
 
@@ -316,44 +317,15 @@ def with_stable_hash(
     return chain
 
 
-_OFFSET, _PRIME, _MASK = 0xCBF29CE484222325, 0x100000001B3, (1 << 64) - 1
-
-
 def customization_hash(gateway_mode: str, protocol: str, connect_timeout_ns: int) -> str:
     """Returns the hash of a chain's overrides, as `mitchellh/hashstructure` computed it in 2017.
 
     Proxies use it in the names of clusters. If it differed from the hash of Consul's servers, every proxy
     would rebuild its clusters when it connects to another server. Settings without an override are "" or 0.
     """
-    gateway = _struct("MeshGatewayConfig", (("Mode", _string(gateway_mode)),))
-    whole = _struct(
-        "",
-        (
-            ("OverrideMeshGateway", gateway),
-            ("OverrideProtocol", _string(protocol)),
-            ("OverrideConnectTimeout", _number(connect_timeout_ns)),
-        ),
-    )
-    return f"{whole:x}"[:8]
-
-
-def _fnv1(data: bytes) -> int:
-    value = _OFFSET
-    for byte in data:
-        value = (value * _PRIME & _MASK) ^ byte
-    return value
-
-
-def _string(value: str) -> int:
-    return _fnv1(value.encode("utf-8", "surrogateescape"))
-
-
-def _number(value: int) -> int:
-    return _fnv1(value.to_bytes(8, "little", signed=True))
-
-
-def _struct(name: str, fields: tuple[tuple[str, int], ...]) -> int:
-    found = _string(name)
-    for field, value in fields:
-        found ^= _fnv1(_string(field).to_bytes(8, "little") + value.to_bytes(8, "little"))
-    return found
+    overrides: dict[str, object] = {
+        "OverrideMeshGateway": NamedStruct("MeshGatewayConfig", {"Mode": gateway_mode}),
+        "OverrideProtocol": protocol,
+        "OverrideConnectTimeout": connect_timeout_ns,
+    }
+    return f"{go_hash(NamedStruct('', overrides)):x}"[:8]

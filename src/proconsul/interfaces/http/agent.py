@@ -14,7 +14,7 @@ from typing import Any
 
 from proconsul import BUILD_DATE, CONSUL_VERSION, VERSION
 from proconsul.domain.base import GoStruct, Int64
-from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.errors import DomainError, MissingPermissionError
 from proconsul.interfaces.http import views
 from proconsul.interfaces.http.api import HttpApi, complete
 from proconsul.interfaces.http.errors import HttpError, bad_request
@@ -54,7 +54,7 @@ async def self_(api: HttpApi, req: ApiRequest) -> Response:
 async def version(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/version: the version of Consul whose API this is, as in `/v1/agent/self`."""
     if not await _reads_agent(api, req):
-        raise PermissionDeniedError
+        raise MissingPermissionError("agent:read", api.config.node_name)
     view = {"SHA": "", "BuildDate": BUILD_DATE, "HumanVersion": CONSUL_VERSION, "FIPS": ""}
     return api.json(req, view | {"ProconsulVersion": VERSION})
 
@@ -80,7 +80,7 @@ async def members(api: HttpApi, req: ApiRequest) -> Response:
 async def metrics(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/metrics"""
     if not await _reads_agent(api, req):
-        raise PermissionDeniedError
+        raise MissingPermissionError("agent:read", api.config.node_name)
     if not _wants_prometheus(req):
         return _summary(api, req)
     if api.config.prometheus_retention_s <= 0:
@@ -109,7 +109,7 @@ async def metrics_stream(api: HttpApi, req: ApiRequest) -> Response:
             return
 
     if not await _reads_agent(api, req):
-        raise PermissionDeniedError
+        raise MissingPermissionError("agent:read", api.config.node_name)
     return Response(200, head=JSON_HEAD, stream=summaries())
 
 
@@ -131,8 +131,7 @@ def _wants_prometheus(req: ApiRequest) -> bool:
 
 async def host(api: HttpApi, req: ApiRequest) -> Response:
     """GET /v1/agent/host, reduced to the figures that the kernel provides."""
-    if not (await api.agent.access.authorizer(api.token(req))).operator_read():
-        raise PermissionDeniedError
+    (await api.agent.access.authorizer(api.token(req))).require("operator:read")
     pages = {name: os.sysconf(name) for name in ("SC_PHYS_PAGES", "SC_AVPHYS_PAGES", "SC_PAGESIZE")}
     total = pages["SC_PHYS_PAGES"] * pages["SC_PAGESIZE"]
     available = pages["SC_AVPHYS_PAGES"] * pages["SC_PAGESIZE"]
@@ -221,7 +220,7 @@ async def monitor(api: HttpApi, req: ApiRequest) -> Response:
     """
     permitted = partial(_reads_agent, api, req)
     if not await permitted():
-        raise PermissionDeniedError
+        raise MissingPermissionError("agent:read", api.config.node_name)
     level = req.first("loglevel") or "INFO"
     if not is_level(level):
         raise bad_request(f"Bad request: Unknown log level: {level}")

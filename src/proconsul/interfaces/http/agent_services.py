@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import time
 from functools import partial
 from operator import attrgetter
@@ -25,7 +24,6 @@ from proconsul.domain.definitions import (
     ServiceDefinition,
     validate_status,
 )
-from proconsul.domain.golang.json import to_json
 from proconsul.domain.golang.parse import GoDecodeError, parse_json
 from proconsul.domain.json_decode import decode_service_definition
 from proconsul.domain.json_view import json_view
@@ -98,8 +96,7 @@ async def service(api: HttpApi, req: ApiRequest) -> Response:
         found = await api.agent.access.visible_service(token, req.rest)
         if found is None:
             raise HttpError(404, f"unknown service ID: {req.rest}")
-        view = views.agent_service(found)
-        content_hash = hashlib.sha256(to_json(view)).digest()[:8].hex()
+        content_hash = views.service_hash(found)
         left_s = deadline - time.monotonic()
         if hash_ != content_hash or left_s <= 0:
             break

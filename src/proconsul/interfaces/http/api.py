@@ -22,7 +22,7 @@ from proconsul.domain.acl.authorizer import (
     UNPRIVILEGED_VALUES_MAX,
     require_for_large_request,
 )
-from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.errors import MissingPermissionError, PermissionDeniedError
 from proconsul.domain.golang.json import to_json
 from proconsul.domain.golang.parse import estimate_values
 from proconsul.interfaces.http.compression import Compressor
@@ -87,6 +87,12 @@ INVENTORIES_MAX = 2
 """How many requests may hold the catalogs of all datacenters in memory concurrently."""
 METRICS_QUERIES_MAX = 4
 """How many requests the metrics proxy sends concurrently. One client gets half of them."""
+_NO_CONSOLE = (
+    "Consul Agent: UI disabled. "
+    "To enable, set ui_config.enabled=true in the agent configuration and restart."
+)
+_UNKNOWN = "not a recognized HTTP API endpoint"
+_NO_VERSION = "if attempting to use the HTTP API, ensure the path starts with '/v1/'"
 _SPOOLED = b"/v1/snapshot"
 _TRANSACTION = b"/v1/txn"
 _OWN_LIMITS = frozenset({"/v1/kv/", "/v1/txn", "/v1/snapshot"})
@@ -142,7 +148,7 @@ class HttpApi:
         )
         self._memory = ByteBudget[Hashable](REQUESTS_BYTES_MAX)
         self._routes, self._patterns = routes, Patterns(routes)
-        self._head = b"".join(
+        self._head = self._configured_head = b"".join(
             f"{name}: {value}\r\n".encode("latin-1")
             for name, value in config.response_headers.items()
         )
@@ -160,7 +166,9 @@ class HttpApi:
         try:
             path, query = self._path(request)
             if (pattern := self._patterns.find(path, request)) is None:
-                return self._outside(path, query, request)
+                response = self._outside(path, query, request)
+                response.head += self._configured_head
+                return response
         except HttpError as error:
             return text_response(error.status, error.text, error.head)
         route = self._routes[pattern]
@@ -378,8 +386,10 @@ class HttpApi:
         if path == "/" and self.config.console_path:
             return redirect(self.config.console_path, b"", request)
         if path == "/":
-            return text_response(200, "Consul Agent")
-        return text_response(404, "")
+            return text_response(200, _NO_CONSOLE)
+        return text_response(
+            404, f"Invalid URL path: {_UNKNOWN if '/v1/' in path else _NO_VERSION}\n"
+        )
 
     def _handle(self, route: Route, path: str, query: bytes, request: Request) -> HandlerResult:
         params = parse_params(query)
@@ -393,6 +403,10 @@ class HttpApi:
             token = ""  # otherwise every invented token would count as another client
         set_if_changed(client, caller(request.peer[0], token, acls=acls))
         set_if_changed(budget_s, route.cost.computing_s)
+        if request.body and request.method == "GET":
+            log.warning(
+                "GET request has a non-empty body that will be ignored: path=%s", route.pattern
+            )
         if len(request.body) > COUNTED_BYTES_MIN:
             return self._handle_large(route, req)
         return route.handler(self, req)
@@ -461,8 +475,9 @@ class HttpApi:
             return self._compressor.compress_short(response)
         return True
 
-    @staticmethod
-    def _failed(request: Request, error: Exception, route: Route) -> Response:
+    def _failed(self, request: Request, error: Exception, route: Route) -> Response:
+        if isinstance(error, MissingPermissionError) and (req := self.locate(request)):
+            error = error.for_token(self.agent.access.accessor(self.token(req)))
         if not isinstance(error, ProconsulError):
             log.exception("request failed: %s", request.method, exc_info=error)
         found = translate(error)

@@ -9,6 +9,7 @@ from proconsul.domain.catalog import (
     IndexedCheckServiceNodes,
     IndexedHealthChecks,
 )
+from proconsul.domain.errors import MissingPermissionError
 from proconsul.domain.json_view import json_view
 from proconsul.domain.options import (
     ChecksInStateRequest,
@@ -87,6 +88,8 @@ def _instances(api: HttpApi, req: ApiRequest, request: ServiceSpecificRequest) -
         only_passing = wanted
 
     def render(out: IndexedCheckServiceNodes) -> Response:
+        if not out.index and (request.connect or request.ingress):  # this is how servers refuse
+            raise MissingPermissionError("service:read", request.service_name)
         found = out.nodes or []
         if only_passing:
             found = [instance for instance in found if instance.is_passing]

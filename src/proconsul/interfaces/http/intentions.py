@@ -34,6 +34,8 @@ _NOT_FOUND = "Intention not found"
 def view(row: ixn.Intention) -> dict[str, Any]:
     """Returns an intention as JSON. It has either an action or permissions, as in Consul 1.9 and later."""
     shown = json_view(row)
+    if not row.meta:
+        del shown["Meta"]
     if row.jwt and row.permissions == [
         EVERY_REQUEST
     ]:  # this is how servers send `allow` with a JWT

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from functools import partial
 from typing import Any
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.domain.autopilot import ServerHealth
-from proconsul.domain.json_decode import decode_json
+from proconsul.domain.golang.parse import parse_as
+from proconsul.domain.json_decode import decode_struct
 from proconsul.domain.json_view import json_view
 from proconsul.domain.operator import (
+    DEFAULT_AUTOPILOT,
     AutopilotConfig,
     AutopilotSetConfigRequest,
     RaftConfigurationResponse,
@@ -92,9 +93,21 @@ def autopilot_configuration(api: HttpApi, req: ApiRequest) -> HandlerResult:
     )
 
 
+def _autopilot_config(body: bytes) -> AutopilotConfig:
+    """Missing settings get their defaults. With zeros, autopilot would take every follower for unhealthy."""
+    given = parse_as(body, dict, "api.AutopilotConfiguration")
+    named = {key.lower() for key, value in given.items() if value is not None}
+    defaults = {
+        key: value
+        for key, value in json_view(DEFAULT_AUTOPILOT).items()
+        if key.lower() not in named
+    }
+    return decode_struct(given | defaults, AutopilotConfig)
+
+
 async def _set_autopilot(api: HttpApi, req: ApiRequest) -> Response:
     with decode_errors("Bad request: Error parsing autopilot config"):
-        config = await api.decode(partial(decode_json, type_=AutopilotConfig), req.request.body)
+        config = await api.decode(_autopilot_config, req.request.body)
     cas, index = req.has("cas"), 0
     if cas:
         try:

@@ -124,7 +124,8 @@ def _addresses(api: HttpApi, behind: GatewayService, datacenter: str) -> list[st
     if not behind.port:
         return []
     hosts = behind.hosts or [
-        f"{behind.service.name}.ingress.{datacenter}.{domain}" for domain in api.config.dns_domains
+        f"{behind.service.name}.ingress.{datacenter}.{domain}".rstrip(".")
+        for domain in api.config.dns_domains
     ]
     return [f"{host}:{behind.port}" for host in hosts]
 

@@ -13,7 +13,6 @@ from proconsul.domain.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
-from proconsul.server.acl.filtering import require
 from proconsul.server.acl.replication import BATCH_DELETES_MAX
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.reads import RequestError, read
@@ -26,7 +25,7 @@ class AuthMethods:
         self._system, self._context, self._rows = system, system.context, system.rows
 
     async def read(self, request: r.ACLAuthMethodGetRequest, call: Call) -> r.ACLAuthMethodResponse:
-        require(call.authorizer.acl_read())
+        call.authorizer.require("acl:read")
         return await read(
             self._context,
             request,
@@ -38,7 +37,7 @@ class AuthMethods:
     async def list(
         self, request: r.ACLAuthMethodListRequest, call: Call
     ) -> r.ACLAuthMethodListResponse:
-        require(call.authorizer.acl_read())
+        call.authorizer.require("acl:read")
         return await self._system.listed(
             request,
             lambda: self._rows.all(AUTH_METHODS),
@@ -49,14 +48,14 @@ class AuthMethods:
         )
 
     async def set(self, request: r.ACLAuthMethodSetRequest, call: Call) -> t.ACLAuthMethod:
-        require(call.authorizer.acl_write())
+        call.authorizer.require("acl:write")
         method = self._checked(request.auth_method)
         try:
             await (await self._system.validators.build(method)).probe()
         except DomainError as error:
             raise RequestError(f"Invalid Auth Method: {error}") from None
         # The issuer may have taken seconds, in which the token or the method may have changed.
-        require((await self._system.resolver.resolve(request.token)).acl_write())
+        (await self._system.resolver.resolve(request.token)).require("acl:write")
         await self._store(self._checked(method))
         return self._rows.by_name(AUTH_METHODS, method.name).value or method
 
@@ -100,7 +99,7 @@ class AuthMethods:
             )
 
     async def delete(self, request: r.ACLAuthMethodDeleteRequest, call: Call) -> bool:
-        require(call.authorizer.acl_write())
+        call.authorizer.require("acl:write")
         method = self._rows.by_name(AUTH_METHODS, request.auth_method_name).value
         if method is None:
             return False

@@ -18,7 +18,6 @@ from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.checks import new_id
-from proconsul.server.acl.filtering import require
 from proconsul.server.acl.read_only import store_if_linked
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.reads import RequestError, read
@@ -34,7 +33,7 @@ class BindingRules:
     async def read(
         self, request: r.ACLBindingRuleGetRequest, call: Call
     ) -> r.ACLBindingRuleResponse:
-        require(call.authorizer.acl_read())
+        call.authorizer.require("acl:read")
         return await read(
             self._context,
             request,
@@ -46,7 +45,7 @@ class BindingRules:
     async def list(
         self, request: r.ACLBindingRuleListRequest, call: Call
     ) -> r.ACLBindingRuleListResponse:
-        require(call.authorizer.acl_read())
+        call.authorizer.require("acl:read")
 
         def wanted(rule: t.ACLBindingRule) -> bool:
             return go_lower(request.auth_method) in ("", go_lower(rule.auth_method))
@@ -59,7 +58,7 @@ class BindingRules:
         )
 
     async def set(self, request: r.ACLBindingRuleSetRequest, call: Call) -> t.ACLBindingRule:
-        require(call.authorizer.acl_write())
+        call.authorizer.require("acl:write")
         rule = self._identified(request.binding_rule)
         if not rule.auth_method:
             raise RequestError("Invalid Binding Rule: no AuthMethod is set")
@@ -103,7 +102,7 @@ class BindingRules:
         return replace(rule, auth_method=existing.auth_method)
 
     async def delete(self, request: r.ACLBindingRuleDeleteRequest, call: Call) -> bool:
-        require(call.authorizer.acl_write())
+        call.authorizer.require("acl:write")
         if (rule := self._find(request.binding_rule_id)) is None:
             return False
         command = r.ACLBindingRuleBatchDeleteRequest([rule.id])

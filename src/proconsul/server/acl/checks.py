@@ -167,7 +167,7 @@ def service_identities(
             )
         if not IDENTITY_NAME.fullmatch(name):
             raise RequestError(
-                f"Service identity {go_quote(name)} has an invalid name. Only alphanumeric "
+                f"Service identity {go_quote(name)} has an invalid name. Only lowercase alphanumeric "
                 "characters, '-' and '_' are allowed"
             )
         merged.setdefault(name, []).append(datacenters)
@@ -192,7 +192,7 @@ def node_identities(
             raise RequestError(f"Node identity is missing the datacenter field on this {noun}")
         if not IDENTITY_NAME.fullmatch(identity.node_name):
             raise RequestError(
-                "Node identity has an invalid name. Only alphanumeric characters, '-' and '_' are "
+                "Node identity has an invalid name. Only lowercase alphanumeric characters, '-' and '_' are "
                 "allowed"
             )
     unique = {(one.node_name, one.datacenter): one for one in identities or ()}

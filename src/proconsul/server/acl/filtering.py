@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from proconsul.domain import catalog as c
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.errors import MissingPermissionError, PermissionDeniedError
 from proconsul.state.tables import NO_SERVICE
 from proconsul.state.watch import QueryResult, Watch
 from proconsul.util.steps import Steps, filter_rows
@@ -18,10 +18,10 @@ from proconsul.util.steps import Steps, filter_rows
 T = TypeVar("T")
 
 
-def require(allowed: bool) -> None:
-    """Raises `PermissionDeniedError` unless allowed."""
+def require(allowed: bool, permission: str = "", name: str = "") -> None:
+    """Raises `PermissionDeniedError` unless allowed. It is for what `Authorizer.require` cannot check."""
     if not allowed:
-        raise PermissionDeniedError
+        raise MissingPermissionError(permission, name) if permission else PermissionDeniedError()
 
 
 def sees_service(authorizer: Authorizer, service: str) -> bool:

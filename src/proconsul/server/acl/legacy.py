@@ -22,7 +22,6 @@ from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.workers import compute
 from proconsul.server.acl.checks import new_id
-from proconsul.server.acl.filtering import require
 from proconsul.server.acl.system import AclDisabledError, AclSystem
 from proconsul.server.reads import RequestError, meta, read
 from proconsul.util.defaults import ANONYMOUS_SECRET
@@ -46,7 +45,7 @@ class Legacy:
         return (stored and legacy_of(stored)) or acl
 
     async def apply(self, request: r.ACLRequest, call: Call) -> str:
-        require(call.authorizer.acl_write())
+        call.authorizer.require("acl:write")
         acl = request.acl
         if request.op == "set" and not acl.id:
             acl = replace(acl, id=self._new_secret())
@@ -92,7 +91,7 @@ class Legacy:
         )
 
     async def list(self, request: DCSpecificRequest, call: Call) -> r.IndexedACLs:
-        require(call.authorizer.acl_write())
+        call.authorizer.require("acl:write")
 
         now_ns = self._context.unix_ns
         return await self._system.listed(

@@ -13,7 +13,6 @@ from proconsul.domain.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.checks import identified, rows_of_token
-from proconsul.server.acl.filtering import require
 from proconsul.server.acl.read_only import READ_ONLY, is_missing, store_if_linked
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.reads import RequestError, meta, read
@@ -27,7 +26,7 @@ class Policies:
         self._system, self._context, self._rows = system, system.context, system.rows
 
     async def read(self, request: r.ACLPolicyGetRequest, call: Call) -> r.ACLPolicyResponse:
-        require(call.authorizer.acl_read())
+        call.authorizer.require("acl:read")
         wanted = t.ACLLink(request.policy_id, request.policy_name)
         return await read(
             self._context,
@@ -42,7 +41,7 @@ class Policies:
         )
 
     async def list(self, request: r.ACLPolicyListRequest, call: Call) -> r.ACLPolicyListResponse:
-        require(call.authorizer.acl_read())
+        call.authorizer.require("acl:read")
 
         def build(stubs: list[t.ACLPolicyListStub]) -> dict[str, Any]:
             is_wanted = request.include_unstored and not self._context.has_consul_servers()
@@ -80,7 +79,7 @@ class Policies:
         return r.ACLPolicyBatchResponse(policies=found, **meta(self._context, 0))
 
     async def set(self, request: r.ACLPolicySetRequest, call: Call) -> t.ACLPolicy:
-        require(call.authorizer.acl_write())
+        call.authorizer.require("acl:write")
         await store_if_linked(self._system, [t.ACLLink(request.policy.id)])
         policy = identified(self._rows, POLICIES, request.policy)
         if name := builtin.NAMES.get(policy.id):
@@ -107,7 +106,7 @@ class Policies:
         return self._rows.by_id(POLICIES, policy.id).value or policy
 
     async def delete(self, request: r.ACLPolicyDeleteRequest, call: Call) -> str:
-        require(call.authorizer.acl_write())
+        call.authorizer.require("acl:write")
         if name := builtin.NAMES.get(uuid_key(request.policy_id)):
             raise RequestError(f"Delete operation not permitted on the {name} policy")
         policy = self._rows.by_id(POLICIES, request.policy_id).value

@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
-from msgspec import Raw
+from msgspec import UNSET, Raw
 
 from proconsul.domain.acl.requests import ACLReplicationStatus
 from proconsul.domain.base import encode
@@ -193,6 +193,7 @@ class AclReplication:
             replicated_token_index=tokens.committed_index if tokens else 0,
             raw_last_success=_rounded_time(max(status.last_success for status in of.values())),
             raw_last_error=_rounded_time(max(status.last_failure for status in of.values())),
+            last_error_message=max(status.last_error for status in of.values()) or UNSET,
         )
 
 

@@ -18,7 +18,6 @@ from proconsul.server.acl.checks import (
     service_identities,
     templated_policies,
 )
-from proconsul.server.acl.filtering import require
 from proconsul.server.acl.read_only import store_if_linked
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.reads import meta, read
@@ -32,7 +31,7 @@ class Roles:
         self._system, self._context, self._rows = system, system.context, system.rows
 
     async def read(self, request: r.ACLRoleGetRequest, call: Call) -> r.ACLRoleResponse:
-        require(call.authorizer.acl_read())
+        call.authorizer.require("acl:read")
         return await read(
             self._context,
             request,
@@ -46,7 +45,7 @@ class Roles:
         )
 
     async def list(self, request: r.ACLRoleListRequest, call: Call) -> r.ACLRoleListResponse:
-        require(call.authorizer.acl_read())
+        call.authorizer.require("acl:read")
 
         def wanted(role: t.ACLRole) -> bool:
             return not request.policy or leads_to(role.policies, request.policy)
@@ -84,7 +83,7 @@ class Roles:
         return r.ACLRoleBatchResponse(roles=found, **meta(self._context, 0))
 
     async def set(self, request: r.ACLRoleSetRequest, call: Call) -> t.ACLRole:
-        require(call.authorizer.acl_write())
+        call.authorizer.require("acl:write")
         await store_if_linked(self._system, request.role.policies)
         role = identified(self._rows, ROLES, request.role)
         role = replace(
@@ -99,7 +98,7 @@ class Roles:
         return self._rows.by_id(ROLES, role.id).value or role
 
     async def delete(self, request: r.ACLRoleDeleteRequest, call: Call) -> str:
-        require(call.authorizer.acl_write())
+        call.authorizer.require("acl:write")
         role = self._rows.by_id(ROLES, request.role_id).value
         if role is None:
             return ""

@@ -20,6 +20,7 @@ from proconsul.domain.system_metadata import SERVER_TOKEN
 from proconsul.state.acl import Named
 from proconsul.state.store import Store
 from proconsul.state.table import POLICIES, ROLES, TOKENS, Table
+from proconsul.util.defaults import ANONYMOUS_SECRET
 
 if TYPE_CHECKING:
     from proconsul.server.context import ServerContext
@@ -56,6 +57,11 @@ class StoreSource:
     def _linked(self, table: Table[Named], row_id: str) -> tuple[bool, Named | None]:
         row = self._store.acl.stored(table, row_id)
         return row is not None or self._is_filled(table), row
+
+    def needs_bootstrap(self) -> bool:
+        # A promoted primary has tokens without a bootstrap of its own.
+        has_only_anonymous = TOKENS.rows(self._store.tables).keys() == {ANONYMOUS_SECRET}
+        return self._is_primary and has_only_anonymous and self._store.acl.can_bootstrap()[0]
 
     def on_change(self, callback: Callable[[], None]) -> None:
         self._store.acl.changes().add(callback)

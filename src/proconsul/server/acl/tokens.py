@@ -30,7 +30,6 @@ from proconsul.server.acl.checks import (
     templated_policies,
     token_id,
 )
-from proconsul.server.acl.filtering import require
 from proconsul.server.acl.read_only import store_if_linked
 from proconsul.server.acl.system import AclSystem
 from proconsul.server.reads import RequestError, read
@@ -49,7 +48,7 @@ class Tokens:
     async def read(self, request: r.ACLTokenGetRequest, call: Call) -> r.ACLTokenResponse:
         by_accessor = request.token_id_type == t.ID_ACCESSOR
         if by_accessor:
-            require(call.authorizer.acl_read())
+            call.authorizer.require("acl:read")
 
         def build(found: t.ACLToken | None) -> dict[str, Any]:
             token = found
@@ -93,7 +92,7 @@ class Tokens:
         return moved
 
     async def list(self, request: r.ACLTokenListRequest, call: Call) -> r.ACLTokenListResponse:
-        require(call.authorizer.acl_read())
+        call.authorizer.require("acl:read")
 
         def shown(token: t.ACLToken) -> t.ACLTokenListStub | None:
             if request.service_name and not is_of_service(token, request.service_name):
@@ -146,12 +145,12 @@ class Tokens:
         return request
 
     async def set(self, request: r.ACLTokenSetRequest, call: Call) -> t.ACLToken:
-        require(call.authorizer.acl_write())
+        call.authorizer.require("acl:write")
         await store_if_linked(self._system, request.acl_token.policies)
         return await self._set(request.acl_token, create=request.create)
 
     async def clone(self, request: r.ACLTokenSetRequest, call: Call) -> t.ACLToken:
-        require(call.authorizer.acl_write())
+        call.authorizer.require("acl:write")
         given = request.acl_token
         token = self._rows.token_by_accessor(given.accessor_id).value
         if token is None or token.is_expired(self._context.unix_ns()):
@@ -175,7 +174,7 @@ class Tokens:
         return await self._set(copy, create=False)
 
     async def delete(self, request: r.ACLTokenDeleteRequest, call: Call) -> str:
-        require(call.authorizer.acl_write())
+        call.authorizer.require("acl:write")
         accessor = request.token_id
         if not is_uuid(accessor):
             raise RequestError("Accessor ID is missing or an invalid UUID")

@@ -34,7 +34,6 @@ from proconsul.pki.agent_proofs import AgentCertificate, claims_of, verify_reque
 from proconsul.rpc.table import Call
 from proconsul.runtime.scheduler import checkpoint, run_steps
 from proconsul.runtime.workers import compute
-from proconsul.server.acl.filtering import require
 from proconsul.server.agent_ca.signing import ca_state, issue, state_index
 from proconsul.server.context import ServerContext
 from proconsul.state.table import TOKENS
@@ -111,7 +110,7 @@ class AgentRegistry:
 
     async def revoke(self, request: RevokeRequest, call: Call) -> bool:
         """Refuses all further renewals of an agent."""
-        require(call.authorizer.operator_write())
+        call.authorizer.require("operator:write")
         context, node = self._context, request.node.lower()
         ca_state(context)
         # An enrolled machine has a certificate and a token before gossip knows it.

@@ -30,7 +30,6 @@ from proconsul.rpc import methods
 from proconsul.rpc.blocking import next_change
 from proconsul.rpc.table import Call
 from proconsul.runtime.scope import run_concurrently
-from proconsul.server.acl.filtering import require
 from proconsul.server.agent_ca.signing import ca_state, update_state
 from proconsul.server.context import ServerContext
 from proconsul.util.errors import ProconsulError
@@ -49,13 +48,13 @@ class Rotation:
 
     async def status(self, _request: DCSpecificRequest, call: Call) -> RotationStatus:
         """Asks all datacenters how far they are."""
-        require(call.authorizer.operator_read())
+        call.authorizer.require("operator:read")
         trust = ca_state(self._context).trust
         return _evaluate(trust, await self._progress(trust))
 
     async def rotate(self, request: RotateRequest, call: Call) -> bool:
         """Starts a rotation, or adds to the names that the running one skips."""
-        require(call.authorizer.operator_write())
+        call.authorizer.require("operator:write")
         skip = {name.lower() for name in request.skip}
         if skip:
             await self._check_names(skip)

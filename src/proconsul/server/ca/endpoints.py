@@ -74,12 +74,12 @@ class ConnectCa:
         self, _request: o.DCSpecificRequest, call: Call
     ) -> ca.CAConfiguration:
         self._enabled()
-        require(call.authorizer.operator_write())
+        call.authorizer.require("operator:write")
         return self._authority.config or ca.CAConfiguration()
 
     async def set_configuration(self, request: ca.CARequest, call: Call) -> None:
         self._enabled()
-        require(call.authorizer.operator_write())
+        call.authorizer.require("operator:write")
         if request.config is None:
             raise RequestError("CA configuration is missing in the request")
         await self._authority.update_configuration(request.config)
@@ -90,17 +90,16 @@ class ConnectCa:
         require(authorizer.writes_anything())  # before the work of reading the request
         identity = await self._signer.identify(request.csr)
         if isinstance(identity, SpiffeServiceId):
-            allowed = authorizer.service_write(identity.service)
+            authorizer.require("service:write", identity.service)
         else:
-            allowed = authorizer.node_write(identity.agent)
-        require(allowed)
+            authorizer.require("node:write", identity.agent)
         return await self._signer.sign(request.csr, identity)
 
     async def sign_intermediate(self, request: ca.CASignRequest, call: Call) -> str:
         self._enabled()
         if not self._authority.is_primary:
             raise RequestError(NOT_PRIMARY)
-        require(call.authorizer.operator_write())
+        call.authorizer.require("operator:write")
         signed = await self._authority.provider().sign_intermediate(request.csr)
         log.info("signed the intermediate CA certificate of another datacenter")
         return signed

@@ -39,7 +39,7 @@ async def reconfigure(authority: CertificateAuthority, given: ca.CAConfiguration
     if given.state and given.state != old.state:
         raise CaError(STATE_READ_ONLY)
     # the ID of the cluster never changes
-    config = replace(given, cluster_id=old.cluster_id, state=old.state)
+    config = replace(given, cluster_id=old.cluster_id, state=_test_state(given) or old.state)
     # With the same settings, Vault may have another root by now.
     if config.provider == old.provider != VAULT and config.config == old.config:
         return
@@ -62,6 +62,14 @@ async def reconfigure(authority: CertificateAuthority, given: ca.CAConfiguration
     await authority.set_config(config)
     log.info("Secondary CA provider config updated")
     authority.reconfigured.fire()
+
+
+def _test_state(given: ca.CAConfiguration) -> dict[str, str]:
+    """Consul's own provider shows the setting `test_state` as its state. The tests of clients rely on it."""
+    state = (given.config or {}).get("test_state")
+    if given.provider == VAULT or not isinstance(state, dict):
+        return {}
+    return {key: value for key, value in state.items() if isinstance(value, str)}
 
 
 async def _change(

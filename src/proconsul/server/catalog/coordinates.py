@@ -17,7 +17,6 @@ from proconsul.gossip.pool import GossipPool
 from proconsul.rpc import methods
 from proconsul.rpc.methods import Empty
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.filtering import require
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Scanner, read, refuse, select_rows
 from proconsul.state.coordinates import is_valid
@@ -50,7 +49,7 @@ class Coordinates:
         refuse(too_long("Segment", len(request.segment), SEGMENT_CHARS_MAX))
         if request.coord is None or len(request.coord.vec or ()) != DIMENSIONALITY:
             raise RequestError("incompatible coordinate")
-        require(call.authorizer.node_write(request.node))
+        call.authorizer.require("node:write", request.node)
         key = (go_lower(request.node), request.segment)
         if request.segment:
             self._check_segment(*key)
@@ -104,7 +103,7 @@ class Coordinates:
 
     async def node(self, request: o.NodeSpecificRequest, call: Call) -> co.IndexedCoordinates:
         authorizer = call.authorizer.node_read
-        require(authorizer(request.node))
+        call.authorizer.require("node:read", request.node)
         return await read(
             self._context,
             request,

@@ -17,7 +17,7 @@ from proconsul.domain.gateways import (
 from proconsul.domain.mesh_rules import is_terminating
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.filtering import AclFilter, require
+from proconsul.server.acl.filtering import AclFilter
 from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import ScanResult
 from proconsul.server.reads import RequestError, Scanner, read
@@ -36,7 +36,7 @@ class Gateways:
     ) -> IndexedGatewayServices:
         """Returns the services that the config entry of a gateway names."""
         authorizer = call.authorizer
-        require(authorizer.service_read(request.service_name))
+        authorizer.require("service:read", request.service_name)
 
         def query(acl: AclFilter) -> Steps[ScanResult]:
             index, rows, watch = self._context.store.gateways.services_of(request.service_name)
@@ -54,7 +54,7 @@ class Gateways:
         if not request.service_name:
             raise RequestError("Must provide gateway name")
         authorizer = call.authorizer
-        require(authorizer.service_read(request.service_name))
+        authorizer.require("service:read", request.service_name)
         query = partial(self._with_instances, request.service_name)
         return await self._scanner.scan(
             "GatewayServiceDump", request, call, query, IndexedServiceDump
@@ -83,7 +83,7 @@ class Gateways:
         if not request.service_name or request.service_kind != TERMINATING_GATEWAY:
             raise RequestError(f"Must provide a service name and the kind {TERMINATING_GATEWAY}")
         authorizer = call.authorizer
-        require(authorizer.service_read(request.service_name))
+        authorizer.require("service:read", request.service_name)
 
         def query(acl: AclFilter) -> Steps[ScanResult]:
             index, rows, watch = yield from self._context.store.catalog.check_service_nodes(

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from msgspec import UNSET
+
 from proconsul.domain import catalog as c
 from proconsul.domain import options as o
 from proconsul.domain.config_entries.kinds import SERVICE_FAILOVER
@@ -17,6 +19,7 @@ from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.server.acl.filtering import (
     AclFilter,
+    require,
     sees_row,
 )
 from proconsul.server.catalog.central_config import (
@@ -110,6 +113,8 @@ class HealthEndpoints:
         if (request.connect or request.ingress) and not authorizer.service_read(
             request.service_name
         ):
+            # Today's Consul, which alone sends `peer_name`, expects an error. Other agents expect index 0.
+            require(request.peer_name is UNSET, "service:read", request.service_name)
             return c.IndexedCheckServiceNodes()
         tags = request.wanted_tags()
         meta = (request.node_meta_filters or {}).items()

@@ -12,7 +12,7 @@ from proconsul.rpc.filters import load_filter
 from proconsul.rpc.overviews import count_by_health, intentions_behind, topology
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
-from proconsul.server.acl.filtering import AclFilter, require
+from proconsul.server.acl.filtering import AclFilter
 from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import ScanResult
 from proconsul.server.reads import RequestError, Scanner
@@ -94,7 +94,7 @@ class Internal:
         return {"nodes": changed, "versions": versions}
 
     async def overview(self, request: o.DCSpecificRequest, call: Call) -> dict[str, Any]:
-        require(call.authorizer.operator_read())
+        call.authorizer.require("operator:read")
         return await run_steps(count_by_health((await self.node_dump(request, call)).dump or ()))
 
     async def gateway_intentions(
@@ -109,7 +109,7 @@ class Internal:
     async def service_topology(
         self, request: o.ServiceSpecificRequest, call: Call
     ) -> dict[str, Any]:
-        require(call.authorizer.service_read(request.service_name))
+        call.authorizer.require("service:read", request.service_name)
         out, protocol, edges = await topology(
             self._context.call,
             request.service_name,

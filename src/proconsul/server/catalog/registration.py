@@ -13,7 +13,7 @@ from proconsul.domain.definitions import multierror
 from proconsul.domain.validate import check_service
 from proconsul.server.reads import RequestError, refuse
 from proconsul.state.tables import Tables
-from proconsul.util.gocase import go_lower
+from proconsul.util.gocase import equal_fold, go_lower
 
 _ORDINARY_TAGS_BYTES = 1024
 """Smaller copies are not counted, because a check itself needs about as much memory."""
@@ -49,7 +49,7 @@ def prepared_registration(request: c.RegisterRequest) -> c.RegisterRequest:
 def _completed(check: c.HealthCheck, node: str) -> c.HealthCheck:
     return replace(
         check,
-        node=check.node or node,
+        node=node if not check.node or equal_fold(check.node, node) else check.node,
         check_id=check.check_id or check.name,
         type=check.type or check.definition.kind,
         # The state copies them from the service, so the log need not repeat them.

@@ -24,7 +24,7 @@ from proconsul.envoy.names import is_valid_sni
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
-from proconsul.server.acl.filtering import AclFilter, require
+from proconsul.server.acl.filtering import AclFilter
 from proconsul.server.catalog import allocation
 from proconsul.server.config_entries.admission import require_for_entries
 from proconsul.server.context import ServerContext
@@ -70,7 +70,7 @@ class VirtualIPs:
         """Returns the readable services that a service may call, at least with some requests."""
         store, source, authorizer = self._store, request.service_name, call.authorizer
         refuse(long_name(ServiceName=source, GatewayMode=request.gateway_mode))
-        require(authorizer.intention_read(source))
+        authorizer.require("intention:read", source)
 
         def query(_acl: AclFilter) -> Steps[ScanResult]:
             index, intentions, watch = yield from store.intentions.all()
@@ -124,7 +124,7 @@ class VirtualIPs:
 
     async def assign(self, request: v.ManualVIPsRequest, call: Call) -> v.ManualVIPsResponse:
         """Replaces the manual addresses of a service. Other services that have one of them lose it."""
-        require(call.authorizer.mesh_write())
+        call.authorizer.require("mesh:write")
         context, name, wanted = self._context, request.service, set(request.manual_vips or ())
         _check_manual(wanted)
         if addresses_of(self._store.tables, name) is None:

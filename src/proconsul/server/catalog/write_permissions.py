@@ -25,7 +25,7 @@ from proconsul.domain.config_entries.kinds import (
     PROXY_DEFAULTS,
     SERVICE_DEFAULTS,
 )
-from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.errors import MissingPermissionError, PermissionDeniedError
 from proconsul.server.acl.filtering import require
 from proconsul.server.reads import RequestError
 from proconsul.state.store import Store
@@ -62,7 +62,7 @@ class CatalogPermissions:
 
     def require_node(self, name: str, node_id: str) -> None:
         """Requires permission to write the node, and the node that has this ID now."""
-        require(self.may_write_node(name))
+        require(self.may_write_node(name), "node:write", name)
         holder = self._catalog.node_by_id(node_id).value if node_id else None
         require(holder is None or self._authorizer.node_write(holder.node))
 
@@ -74,8 +74,10 @@ class CatalogPermissions:
         names = [service.service]
         if service.kind == c.CONNECT_PROXY:
             names.append(service.proxy.destination_service_name)
+        for name in names:
+            self._authorizer.require("service:write", name)
         # Queries ignore case, so an instance of `DB` gets requests for `db`, too.
-        required = {*names, *map(self._catalog.spelled, names)}
+        required = set(map(self._catalog.spelled, names))
         if (stored := self._catalog.instance(node, service.id)) is not None:
             required.add(stored.service)
         for name in required:
@@ -105,7 +107,7 @@ class CatalogPermissions:
         The check will belong to `service_id`. Some IDs are reserved for the node or for one service.
         """
         if c.is_reserved_check(check_id, service_id):
-            require(self.may_write_node(node))
+            require(self.may_write_node(node), "node:write", node)
         stored = self._catalog.check(node, check_id)
         if stored is None:
             return
@@ -139,7 +141,7 @@ def authorize_register(request: c.RegisterRequest, authorizer: Authorizer, store
             continue
         writer.require_check_id(check.node, check.check_id, check.service_id)
         if not check.service_id:
-            require(writer.may_write_node(check.node))
+            require(writer.may_write_node(check.node), "node:write", check.node)
         elif (service_id := go_lower(check.service_id)) not in authorized:
             service = catalog.instance(check.node, check.service_id)
             if service is None:
@@ -168,7 +170,7 @@ def authorize_deregister(
             raise _missing(f"Unknown check '{request.check_id}'", request.node, authorizer)
         require(bool(check.service_id) and authorizer.service_write(check.service_name))
     else:
-        raise PermissionDeniedError
+        raise MissingPermissionError("node:write", request.node)
 
 
 def _missing(unknown: str, node: str, authorizer: Authorizer) -> Exception:

@@ -19,7 +19,7 @@ from proconsul.domain.errors import CONNECT_DISABLED
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
 from proconsul.domain.nearest import RANKING
 from proconsul.rpc.table import Call
-from proconsul.server.acl.filtering import AclFilter, require
+from proconsul.server.acl.filtering import AclFilter
 from proconsul.server.config_entries.admission import require_for_entries
 from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import ScanResult
@@ -36,7 +36,7 @@ class DiscoveryChain:
         self._scanner = Scanner(context)
 
     async def get(self, request: DiscoveryChainRequest, call: Call) -> DiscoveryChainResponse:
-        require(call.authorizer.service_read(request.name))
+        call.authorizer.require("service:read", request.name)
         if not request.name:
             raise RequestError("Must provide service name")
         refuse(
@@ -66,8 +66,7 @@ class DiscoveryChain:
         return await self._scanner.scan("Get", request, call, query, DiscoveryChainResponse)
 
     def _partition(self, request: DiscoveryChainRequest) -> str:
-        is_usual = request.any_form and self._context.store.tables.has_current_rules
-        return "default" if is_usual or request.evaluate_in_partition is not UNSET else ""
+        return "default" if request.any_form or request.evaluate_in_partition is not UNSET else ""
 
     def _compiled(self, request: DiscoveryChainRequest, entries: ChainEntries) -> dict[str, Any]:
         config = self._context.store.connect.config().value

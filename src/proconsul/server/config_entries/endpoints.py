@@ -23,7 +23,6 @@ from proconsul.domain.config_entries.entry import ConfigEntryError
 from proconsul.domain.config_entries.forms import make
 from proconsul.domain.config_entries.opaque import OpaqueEntry, to_delete
 from proconsul.domain.config_entries.resolve import resolve
-from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.intention_entries import for_consul
 from proconsul.domain.later_use import unsupported_fields_in
 from proconsul.domain.levels import Level
@@ -41,6 +40,7 @@ from proconsul.server.config_entries.admission import (
     require_for_entries,
 )
 from proconsul.server.config_entries.bootstrap import bootstrap_config_entries
+from proconsul.server.config_entries.denials import read_denied, write_denied
 from proconsul.server.config_entries.discovery_chain import DiscoveryChain
 from proconsul.server.config_entries.intentions import (
     check_fit,
@@ -119,9 +119,9 @@ class ConfigEntries:
     def _require_write(self, entry: c.ConfigEntry, call: Call) -> None:
         """Raises unless the caller may write the entry, and the stored one that it replaces."""
         stored = self._context.store.config_entries.get(entry.kind, entry.name).value
-        for row in (entry, stored):
-            if row is not None and not row.can_write(call.authorizer):
-                raise PermissionDeniedError
+        if not entry.can_write(call.authorizer):
+            raise write_denied(entry, call.authorizer)
+        require(stored is None or stored.can_write(call.authorizer))
         approved = stored.raw_envoy_settings() if stored else ()
         authorize_raw_settings(call.authorizer, entry.raw_envoy_settings(), approved)
 
@@ -156,7 +156,7 @@ class ConfigEntries:
         self, request: ce.ConfigEntryRequest, call: Call
     ) -> ce.ConfigEntryDeleteResponse:
         """Deletes an entry that we only store, so that it does not return on the way back to Consul."""
-        require(call.authorizer.mesh_write())
+        call.authorizer.require("mesh:write")
         if self._context.has_consul_servers():
             raise RequestError(
                 f"only Consul updates what depends on {request.entry.kind} entries: let one of its "
@@ -180,7 +180,8 @@ class ConfigEntries:
             wanted = make(request.kind, request.name)
         except ConfigEntryError as error:
             raise RequestError(str(error)) from error
-        require(wanted.can_read(call.authorizer))
+        if not wanted.can_read(call.authorizer):
+            raise read_denied(wanted)
 
         def build(entry: c.ConfigEntry | None) -> dict[str, Any]:
             # The stored entry may spell the name differently.
@@ -249,7 +250,7 @@ class ConfigEntries:
         self, request: m.ServiceConfigRequest, call: Call
     ) -> ce.ServiceConfigResponse:
         """Returns the settings for a service's proxy and its upstreams."""
-        require(call.authorizer.service_read(request.name))
+        call.authorizer.require("service:read", request.name)
 
         def build(service: c.ServiceConfigEntry | None) -> dict[str, Any]:
             require(service is None or service.can_read(call.authorizer))

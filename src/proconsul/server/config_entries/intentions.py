@@ -150,7 +150,7 @@ async def change_source(
     name = (new or old).destination_name
     stored = context.store.intentions.entry(name)
     entry = stored or c.ServiceIntentionsConfigEntry(name=name)
-    require(entry.can_write(authorizer))
+    require(entry.can_write(authorizer), "intention:write")
     if entry.name != name:
         raise RequestError(f"spell the destination {go_quote(entry.name)}, as its entry does")
     sources = [s for s in entry.sources or () if s.name != old.source_name or not s.is_local]

@@ -16,7 +16,6 @@ from proconsul.domain.initial_config import InitialRequest, InitialResponse
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.filtering import require
 from proconsul.server.context import ServerContext
 from proconsul.server.enrolment import invitations, provisioning, tokens
 from proconsul.server.enrolment.sites import Sites
@@ -90,20 +89,20 @@ class _Endpoints:
 
     async def create(self, request: inv.InviteRequest, call: Call) -> inv.InviteResponse:
         self._require_acl_write(call)
-        require(call.authorizer.operator_write())
+        call.authorizer.require("operator:write")
         request.validate()
         site = await self._sites.look_up(request.target)
         return await invitations.create(self._context, request, site)
 
     async def list_all(self, _request: DCSpecificRequest, call: Call) -> inv.InvitationList:
         """Never blocks, because a status also changes without a commit."""
-        require(call.authorizer.acl_read())
+        call.authorizer.require("acl:read")
         rows = self._context.store.metadata.all(invitations.INVITATIONS).value
         rows.sort(key=lambda row: row.expires_ns)
         return inv.InvitationList(tuple(invitations.summarize(self._context, row) for row in rows))
 
     async def revoke(self, request: inv.RevokeRequest, call: Call) -> bool:
-        require(call.authorizer.acl_write())
+        call.authorizer.require("acl:write")
         async with self._lock:
             return await invitations.revoke(self._context, request.id)
 
@@ -160,7 +159,7 @@ class _Endpoints:
                 "invitations need acl.enabled and agent_ca.enabled, which `proconsul setup` writes"
                 " for a new federation"
             )
-        require(call.authorizer.acl_write())
+        call.authorizer.require("acl:write")
 
 
 def enrolment(

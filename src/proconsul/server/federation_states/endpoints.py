@@ -13,7 +13,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.federation.anti_entropy import FederationStateAntiEntropy, prune_forever
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.filtering import AclFilter, require
+from proconsul.server.acl.filtering import AclFilter
 from proconsul.server.context import ServerContext
 from proconsul.server.federation_states.port import FederationPort
 from proconsul.server.query_cache import ScanResult
@@ -30,7 +30,7 @@ class FederationStateEndpoints:
         self._scanner = Scanner(context)
 
     async def apply(self, request: f.FederationStateRequest, call: Call) -> bool:
-        require(call.authorizer.operator_write())
+        call.authorizer.require("operator:write")
         state = request.state
         if state is None or not state.datacenter:
             raise RequestError("invalid request: missing federation state datacenter")
@@ -48,7 +48,7 @@ class FederationStateEndpoints:
         return result if isinstance(result, bool) else False
 
     async def get(self, request: f.FederationStateQuery, call: Call) -> f.FederationStateResponse:
-        require(call.authorizer.operator_read())
+        call.authorizer.require("operator:read")
         return await read(
             self._context,
             request,
@@ -58,7 +58,7 @@ class FederationStateEndpoints:
         )
 
     async def list(self, request: o.DCSpecificRequest, call: Call) -> f.IndexedFederationStates:
-        require(call.authorizer.operator_read())
+        call.authorizer.require("operator:read")
         return await read(
             self._context,
             request,

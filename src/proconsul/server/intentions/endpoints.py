@@ -15,7 +15,7 @@ from proconsul.domain import mesh_requests as m
 from proconsul.domain import options as o
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.bounds import long_name
-from proconsul.domain.errors import PermissionDeniedError
+from proconsul.domain.errors import MissingPermissionError
 from proconsul.domain.intention_entries import has_later_matchers, source_id
 from proconsul.domain.messages import MessageType
 from proconsul.domain.roles import ROLES
@@ -67,7 +67,7 @@ class Intentions:
     async def _apply_by_name(
         self, request: ixn.IntentionRequest, new: ixn.Intention, authorizer: Authorizer
     ) -> None:
-        require(ixn.can_write(new, authorizer))
+        require(ixn.can_write(new, authorizer), "intention:write")
         if new.id:
             raise RequestError("ID must not be specified")
         intentions = self._context.store.intentions
@@ -123,7 +123,7 @@ class Intentions:
         if old is None and op == ixn.DELETE:
             raise RequestError(f"Cannot delete non-existent intention: '{new.id}'")
         if not all(ixn.can_write(intention, authorizer) for intention in (new, old or new)):
-            raise PermissionDeniedError
+            raise MissingPermissionError("intention:write")
         if op == ixn.CREATE:
             _refuse_duplicate(intentions.source_between(new) or intentions.row_between(new))
         elif op not in (ixn.UPDATE, ixn.DELETE):
@@ -172,7 +172,7 @@ class Intentions:
         return replace(new.created(now_ns), id="" if "" in ids else unused)
 
     def _created(self, intention: ixn.Intention, authorizer: Authorizer) -> ixn.Intention:
-        require(ixn.can_write(intention, authorizer))
+        require(ixn.can_write(intention, authorizer), "intention:write")
         if intention.id:
             raise RequestError("ID must be empty when creating a new intention")
         intention = ixn.completed(
@@ -182,7 +182,7 @@ class Intentions:
         return ixn.with_hash(intention)
 
     def _updated(self, intention: ixn.Intention, authorizer: Authorizer) -> ixn.Intention:
-        require(ixn.can_write(intention, authorizer))
+        require(ixn.can_write(intention, authorizer), "intention:write")
         old = self._existing(intention.id, "modify", authorizer)
         intention.check_raw()
         intention = ixn.completed(intention.updated(self._context.unix_ns()))
@@ -197,7 +197,7 @@ class Intentions:
         existing = self._context.store.intentions.get(intention_id).value
         if existing is None:
             raise RequestError(f"Cannot {verb} non-existent intention: '{intention_id}'")
-        require(ixn.can_write(existing, authorizer))
+        require(ixn.can_write(existing, authorizer), "intention:write")
         return existing
 
     async def get(self, request: m.IntentionQueryRequest, call: Call) -> ixn.IndexedIntentions:
@@ -212,7 +212,7 @@ class Intentions:
             )
             if intention is None:
                 raise RequestError(NOT_FOUND)
-            require(ixn.can_read(intention, call.authorizer))
+            require(ixn.can_read(intention, call.authorizer), "intention:read")
             return acl.result(index, {"intentions": [intention]}, watch)
 
         return await self._scanner.scan("Get", request, call, query, ixn.IndexedIntentions)
@@ -257,7 +257,8 @@ class Intentions:
         entries = [
             replace(row, namespace=row.namespace or "default") for row in match.entries or ()
         ]
-        require(all(call.authorizer.intention_read(entry.name) for entry in entries))
+        for entry in entries:
+            call.authorizer.require("intention:read", entry.name)
 
         def query(acl: AclFilter) -> Steps[ScanResult]:
             index, found, watch = yield from self._context.store.intentions.all()
@@ -301,7 +302,7 @@ class Intentions:
         if query.source_type != ixn.SOURCE_CONSUL:
             raise RequestError(f"unsupported SourceType: {go_quote(query.source_type)}")
         to = query.destination_name
-        require(call.authorizer.service_read(to))
+        call.authorizer.require("service:read", to)
         entry = m.IntentionMatchEntry(query.destination_namespace or "default", to)
         found = (await run_steps(self._context.store.intentions.all())).value
         for intention in found.matching(ixn.MATCH_DESTINATION, entry):

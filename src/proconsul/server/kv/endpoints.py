@@ -8,7 +8,6 @@ import time
 from proconsul.domain import kv
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import is_byte_field
-from proconsul.domain.errors import PermissionDeniedError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.session import id_problem
 from proconsul.rpc import methods
@@ -40,8 +39,7 @@ class Kvs:
         authorizer = call.authorizer
         whole_tree = request.op == kv.KV_DELETE_TREE
         allowed = authorizer.key_write_prefix(key) if whole_tree else authorizer.key_write(key)
-        if not allowed:
-            raise PermissionDeniedError
+        require(allowed, "key:write", key)
         if not is_byte_field(request.dir_ent.raw_value):
             raise RequestError(kv.VALUE_NO_BYTES)
         async with self._context.write_slot(len(request.dir_ent.raw_value)):
@@ -56,7 +54,7 @@ class Kvs:
         return result if isinstance(result, bool) else False
 
     async def get(self, request: kv.KeyRequest, call: Call) -> kv.IndexedDirEntries:
-        require(call.authorizer.key_read(request.key))
+        call.authorizer.require("key:read", request.key)
         return await read(
             self._context,
             request,
@@ -98,7 +96,7 @@ class Kvs:
     def _require_list(self, authorizer: Authorizer, prefix: str) -> None:
         """With `acl.enable_key_list_policy`, permission to read the keys is not enough to list them."""
         if self._context.config.acl.enable_key_list_policy:
-            require(authorizer.key_list(prefix))
+            authorizer.require("key:list", prefix)
 
 
 def key_value_store(context: ServerContext) -> Subsystem:

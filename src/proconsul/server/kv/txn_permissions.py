@@ -48,7 +48,10 @@ class TxnPermissions:
             return self._check(op.check)
         if op.session is not None:
             session = self._store.sessions.get(op.session.session.id).value
-            require(self._authorizer.session_write((session or op.session.session).node))
+            require(
+                self._authorizer.session_write((session or op.session.session).node),
+                "session:write",
+            )
         return True
 
     def _kv(self, verb: str, key: str) -> bool:
@@ -56,11 +59,11 @@ class TxnPermissions:
         if verb in {kv.KV_GET, kv.KV_GET_OR_EMPTY}:
             return authorizer.key_read(key)
         if verb == kv.KV_DELETE_TREE:
-            require(authorizer.key_write_prefix(key))
+            require(authorizer.key_write_prefix(key), "key:write", key)
         elif verb == kv.KV_GET_TREE:  # the results are filtered one by one
             return authorizer.key_read_any(key)
         else:
-            require(authorizer.key_read(key) if verb in _CHECKS else authorizer.key_write(key))
+            authorizer.require("key:read" if verb in _CHECKS else "key:write", key)
         return True
 
     def _node(self, op: TxnNodeOp) -> bool:
@@ -100,9 +103,9 @@ class TxnPermissions:
             return self._cache(row, check.node, state.missing_check(check), seen=seen)
         self._writer.require_check_id(check.node, check.check_id, check.service_id)
         if not check.service_id:
-            require(self._writer.may_write_node(check.node))
+            require(self._writer.may_write_node(check.node), "node:write", check.node)
         else:
-            require(authorizer.service_write(check.service_name))
+            authorizer.require("service:write", check.service_name)
             service = self._store.catalog.instance(check.node, check.service_id)
             require(service is None or authorizer.service_write(service.service))
         self._written.add(row)

@@ -15,7 +15,6 @@ from proconsul.raft.node import RaftNode
 from proconsul.rpc import methods
 from proconsul.rpc.methods import Empty
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.filtering import require
 from proconsul.server.context import ServerContext
 from proconsul.server.network import ServerNetwork
 from proconsul.server.operator.autopilot import Autopilot
@@ -45,11 +44,11 @@ class OperatorEndpoints:
     async def raft_configuration(
         self, _request: o.DCSpecificRequest, call: Call
     ) -> op.RaftConfigurationResponse:
-        require(call.authorizer.operator_read())
+        call.authorizer.require("operator:read")
         return self._views.peers()
 
     async def remove_by_address(self, request: op.RaftRemovePeerRequest, call: Call) -> Empty:
-        require(call.authorizer.operator_write())
+        call.authorizer.require("operator:write")
         for peer in self._views.peers().servers or ():
             if peer.address == request.address:
                 return await self._remove(peer)
@@ -58,7 +57,7 @@ class OperatorEndpoints:
         )
 
     async def remove_by_id(self, request: op.RaftRemovePeerRequest, call: Call) -> Empty:
-        require(call.authorizer.operator_write())
+        call.authorizer.require("operator:write")
         for peer in self._views.peers().servers or ():
             if peer.id == request.id:
                 return await self._remove(peer)
@@ -83,13 +82,13 @@ class OperatorEndpoints:
     async def transfer_leader(
         self, request: op.TransferLeaderRequest, call: Call
     ) -> op.TransferLeaderResponse:
-        require(call.authorizer.operator_write())
+        call.authorizer.require("operator:write")
         deadline = asyncio.get_running_loop().time() + TRANSFER_S
         await self._raft.leadership_transfer(deadline, request.id or None)
         return op.TransferLeaderResponse(success=True)
 
     async def autopilot(self, _request: o.DCSpecificRequest, call: Call) -> op.AutopilotConfig:
-        require(call.authorizer.operator_read())
+        call.authorizer.require("operator:read")
         config = self._context.store.autopilot().value
         if config is None:
             raise RequestError("autopilot config not initialized yet")
@@ -105,19 +104,19 @@ class OperatorEndpoints:
             await self._context.apply(MessageType.AUTOPILOT, request)
 
     async def set_autopilot(self, request: op.AutopilotSetConfigRequest, call: Call) -> bool:
-        require(call.authorizer.operator_write())
+        call.authorizer.require("operator:write")
         result = await self._context.apply(MessageType.AUTOPILOT, request)
         return result if isinstance(result, bool) else False
 
     async def health(self, _request: o.DCSpecificRequest, call: Call) -> OperatorHealthReply:
-        require(call.authorizer.operator_read())
+        call.authorizer.require("operator:read")
         return self._autopilot.health
 
     async def state(self, request: o.DCSpecificRequest, call: Call) -> AutopilotState:
         return state_of(await self.health(request, call))
 
     async def usage(self, request: op.UsageRequest, call: Call) -> op.Usage:
-        require(call.authorizer.operator_read())
+        call.authorizer.require("operator:read")
         store = self._context.store
         local = await read(
             self._context,

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from proconsul.domain import operator as ops
 from proconsul.domain.base import bytes_of
-from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.errors import MissingPermissionError
 from proconsul.gossip.core.serf import SerfError
 from proconsul.gossip.key_manager import KeyManager
 from proconsul.gossip.pool import GossipPool
@@ -46,9 +46,9 @@ class GossipOps:
         if request.operation not in ops.KEYRING_OPERATIONS:
             raise RequestError("Invalid keyring operation")
         if is_list and not call.authorizer.keyring_read():
-            raise DomainError("Reading keyring denied by ACLs")
+            raise MissingPermissionError("keyring:read")
         if not is_list and not call.authorizer.keyring_write():
-            raise DomainError("Modifying keyring denied due to ACLs")
+            raise MissingPermissionError("keyring:write")
         if request.local_only or request.forwarded:
             return ops.KeyringResponses(responses=[await self._operate(self._lan_keys, request)])
         request = replace(request, forwarded=True)
@@ -98,7 +98,7 @@ class GossipOps:
         """Sends a user event to all agents of the datacenter."""
         if not call.authorizer.event_write(request.name):
             log.warning("user event blocked by ACLs: event=%s", request.name)
-            raise PermissionDeniedError
+            raise MissingPermissionError("event:write", request.name)
         try:
             await self._lan.user_event(
                 ops.USER_EVENT_PREFIX + request.name, bytes_of(request.payload)

@@ -14,7 +14,6 @@ from proconsul.domain.roles import Promotion
 from proconsul.raft.node import RaftNode
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.filtering import require
 from proconsul.server.context import ServerContext
 from proconsul.server.promotion import conflicts, handover
 from proconsul.server.promotion.exchange import RoleExchange
@@ -84,7 +83,7 @@ class Promotions:
         return self._raft.applied_index
 
     async def status(self, _request: DCSpecificRequest, call: Call) -> p.PrimaryStatus:
-        require(call.authorizer.operator_read())
+        call.authorizer.require("operator:read")
         await self._context.consistent_read()
         return primary_status(self._context)
 

@@ -21,7 +21,6 @@ from proconsul.rpc.caller import with_options
 from proconsul.rpc.dialer import Destination
 from proconsul.rpc.table import Call, Method, RequestT, ResponseT
 from proconsul.runtime.scope import run_concurrently
-from proconsul.server.acl.filtering import require
 from proconsul.server.context import ServerContext
 from proconsul.server.gossip import ServerGossip
 from proconsul.server.primary.fingerprint import gather_in_order
@@ -51,7 +50,7 @@ class Planner:
 
     async def facts(self, request: PromoteRequest, call: Call) -> ServerFacts:
         """`Federation.Inspect`."""
-        require(call.authorizer.operator_read())
+        call.authorizer.require("operator:read")
         config = self._context.config
         will_copy = config.acl.enabled and request.target != self._identity.datacenter
         statuses = (loop.status for loop in self._replicators.values() if loop.status.running)

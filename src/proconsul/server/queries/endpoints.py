@@ -14,7 +14,7 @@ from proconsul.acl.resolver import TokenResolver
 from proconsul.domain import prepared_query as q
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.types import REDACTED
-from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.errors import DomainError, MissingPermissionError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.domain.query_template import compile_template
@@ -168,7 +168,7 @@ def _require_write(authorizer: Authorizer, query: q.PreparedQuery) -> None:
     prefix = query.acl_prefix
     if prefix is not None and not authorizer.prepared_query_write(prefix):
         log.warning("Operation on prepared query denied due to ACLs: query=%s", query.id)
-        raise PermissionDeniedError
+        raise MissingPermissionError("query:write")
 
 
 def _redacted(authorizer: Authorizer, query: q.PreparedQuery) -> q.PreparedQuery:
@@ -189,7 +189,7 @@ def _shown(authorizer: Authorizer, query: q.PreparedQuery) -> q.PreparedQuery:
     visible = _visible(authorizer, query)
     if visible is None:
         log.warning("Request to get prepared query denied due to ACLs: query=%s", query.id)
-        raise PermissionDeniedError
+        raise MissingPermissionError("query:read")
     return visible
 
 

@@ -9,7 +9,7 @@ from proconsul.domain.mesh_rules import is_terminating
 from proconsul.domain.prepared_query import PreparedQuery, ServiceQuery
 from proconsul.state.catalog.results import has_meta
 from proconsul.state.store import Store
-from proconsul.util.gocase import go_lower
+from proconsul.util.gocase import equal_fold, go_lower
 from proconsul.util.steps import Steps, filter_rows
 
 FIRST_WITHIN = 10
@@ -85,7 +85,7 @@ class Selector:
 def node_first(node: str, rows: list[CheckServiceNode]) -> list[CheckServiceNode]:
     """Swaps `node` with the first row, if it is among the nearest."""
     for at, row in enumerate(rows[:FIRST_WITHIN]):
-        if row.node.node == node:
+        if equal_fold(row.node.node, node):
             rows = list(rows)
             rows[0], rows[at] = rows[at], rows[0]
             break

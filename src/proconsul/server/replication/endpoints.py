@@ -9,7 +9,6 @@ from proconsul.domain.options import DCSpecificRequest
 from proconsul.federation.replicator import Replicator
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.filtering import require
 from proconsul.server.context import ServerContext
 from proconsul.server.primary.fingerprint import gather_in_order
 from proconsul.server.reads import RequestError
@@ -35,7 +34,7 @@ def replication(context: ServerContext, replicators: Mapping[str, Replicator]) -
     """Returns both endpoints. The leader answers them."""
 
     async def list_problems(_request: DCSpecificRequest, call: Call) -> dict[str, str]:
-        require(call.authorizer.operator_read())
+        call.authorizer.require("operator:read")
         return await problems(context, replicators)
 
     async def follow(_request: DCSpecificRequest, call: Call) -> bool:

@@ -45,10 +45,10 @@ class Sessions:
                 existing = self._context.store.sessions.get(session.id).value
                 if existing is None:
                     return ""
-                require(call.authorizer.session_write(existing.node))
+                require(call.authorizer.session_write(existing.node), "session:write")
                 session = existing
             case s.SESSION_CREATE:
-                require(call.authorizer.session_write(session.node))
+                call.authorizer.require("session:write", session.node)
                 request = replace(request, session=self._completed(session))
             case _:
                 raise RequestError(f"Invalid session operation {go_quote(request.op)}")
@@ -125,7 +125,7 @@ class Sessions:
         head = meta(self._context, found.index)
         if found.value is None:
             return s.IndexedSessions(**head)
-        require(call.authorizer.session_write(found.value.node))
+        require(call.authorizer.session_write(found.value.node), "session:write")
         self._timers.reset(found.value)
         return s.IndexedSessions(sessions=[found.value], **head)
 

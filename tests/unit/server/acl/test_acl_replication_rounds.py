@@ -223,3 +223,15 @@ def test_the_end_of_a_term_does_not_stop_the_next_one() -> None:
         assert not replication.status().running
 
     asyncio.run(test())
+
+
+def test_the_status_has_the_message_of_the_last_error() -> None:
+    """Consul #10612."""
+
+    async def run() -> None:
+        secondary = Secondary(redacted=True)
+        secondary.tokens = [t.ACLToken(accessor_id=_id(1), secret_id="s").hashed()]
+        replication = await _rounds(secondary, lambda each: each.status().last_error_message)
+        assert "acl:write" in replication.status().last_error_message
+
+    asyncio.run(run())

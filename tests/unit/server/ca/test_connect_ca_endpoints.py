@@ -21,6 +21,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.insecure import only_insecure
 from proconsul.rpc.table import Call, Method
 from proconsul.server.ca.endpoints import AutoEncryptEndpoints, ConnectCa
+from proconsul.testing.trees import in_words_of_1_8
 from proconsul.util.errors import ProconsulError
 
 SIGNED = ca.IssuedCert(cert_pem="signed")
@@ -87,7 +88,7 @@ def _outcome(asked: Awaitable[Any]) -> Any:
         try:
             return await asked
         except ProconsulError as error:
-            return str(error)
+            return in_words_of_1_8(str(error))
 
     return asyncio.run(run())
 

@@ -18,6 +18,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call
 from proconsul.server.reads import RequestError
+from proconsul.testing.trees import in_words_of_1_8
 
 
 def apply(server: ServerInMemory, *parts: txn.TxnOp, may: Authorizer | None = None) -> Any:
@@ -70,7 +71,7 @@ def test_what_writes_the_catalog_gets_the_defaults_of_a_registration() -> None:
 def test_why_an_operation_is_refused(part: txn.TxnOp, text: str) -> None:
     answer = apply(ServerInMemory(), node_op("ok-first"), part, may=only_ok())
     assert answer.results is None
-    assert answer.errors == [txn.TxnError(1, text)]
+    assert [(error.op_index, in_words_of_1_8(error.what)) for error in answer.errors] == [(1, text)]
 
 
 def test_results_are_filtered_by_what_may_be_read() -> None:
@@ -111,7 +112,9 @@ def test_a_transaction_ends_sessions_for_who_may_write_them_and_leaves_their_loc
     assert asyncio.run(server.apply(MessageType.KVS, lock)) is True
     end = txn.TxnOp(session=txn.TxnSessionOp("delete", s.Session(id="5e55")))
     refused = apply(server, end, may=only_ok())
-    assert [one.what for one in refused.errors] == ["Permission denied"]
+    assert [one.what for one in refused.errors] == [
+        "Permission denied: token lacks permission 'session:write'"
+    ]
     assert not apply(server, end).errors
     row = server.store.kv.get("k").value
     assert server.store.sessions.get("5e55").value is None

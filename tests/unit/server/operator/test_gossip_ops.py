@@ -85,8 +85,8 @@ def test_a_datacenter_that_cannot_be_asked_fails_all_and_nothing_is_repeated() -
 @pytest.mark.parametrize(
     ("operation", "text"),
     [
-        ("list", "Reading keyring denied by ACLs"),
-        ("use", "Modifying keyring denied due to ACLs"),
+        ("list", "lacks permission 'keyring:read'"),
+        ("use", "lacks permission 'keyring:write'"),
         ("melt", "Invalid keyring operation"),
     ],
 )

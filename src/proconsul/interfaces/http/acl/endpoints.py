@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.rules import RulesError
-from proconsul.domain.errors import ACL_DISABLED, ACL_NOT_FOUND, PermissionDeniedError
+from proconsul.domain.errors import ACL_DISABLED, ACL_NOT_FOUND
 from proconsul.domain.golang.parse import GoDecodeError
 from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest
@@ -73,6 +73,11 @@ def found_or_403(api: HttpApi, req: ApiRequest, row: Any, out: Any) -> Response:
     if row is None:
         raise HttpError(403, ACL_NOT_FOUND, api.meta(out))
     return api.json(req, json_view(row), api.meta(out))
+
+
+def not_found(noun: str, head: bytes = b"") -> HttpError:
+    """Returns the 404 for a read of a row that does not exist."""
+    return HttpError(404, f"Requested {noun} does not exist: {ACL_NOT_FOUND}", head)
 
 
 def require_templates_kept(
@@ -178,7 +183,7 @@ async def _read_policy(api: HttpApi, req: ApiRequest, **selector: Any) -> Respon
     request = r.ACLPolicyGetRequest(**selector, **query_options(req, api.config))
     out = await call_acl(api, methods.ACL_POLICY_READ, request)
     if out.policy is None:
-        raise HttpError(404, f"Requested policy does not exist: {ACL_NOT_FOUND}", api.meta(out))
+        raise not_found("policy", api.meta(out))
     return api.json(req, json_view(out.policy), api.meta(out))
 
 
@@ -227,7 +232,7 @@ async def _read_role(api: HttpApi, req: ApiRequest, **selector: Any) -> Response
     request = r.ACLRoleGetRequest(**selector, **query_options(req, api.config))
     out = await call_acl(api, methods.ACL_ROLE_READ, request)
     if out.role is None:
-        return Response(404)
+        raise not_found("role")
     return api.json(req, json_view(out.role), api.meta(out))
 
 
@@ -246,8 +251,7 @@ async def _set_role(api: HttpApi, req: ApiRequest, role_id: str) -> Response:
 
 async def translate_rules(api: HttpApi, req: ApiRequest) -> Response:
     """POST /v1/acl/rules/translate converts rules from before Consul 1.4 to the present syntax."""
-    if not (await api.agent.access.authorizer(api.token(req))).acl_read():
-        raise PermissionDeniedError
+    (await api.agent.access.authorizer(api.token(req))).require("acl:read")
     from proconsul.domain.acl.translate import translate_legacy_rules
 
     try:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.legacy import ACL
-from proconsul.domain.errors import ACL_DISABLED, PERMISSION_DENIED, PermissionDeniedError
+from proconsul.domain.errors import ACL_DISABLED, PERMISSION_DENIED
 from proconsul.domain.golang.parse import parse_fields
 from proconsul.domain.json_decode import decode_json
 from proconsul.domain.json_view import json_view
@@ -105,8 +105,7 @@ async def agent_token(api: HttpApi, req: ApiRequest) -> Response:
     """PUT /v1/agent/token/:kind"""
     if not api.config.acls_enabled:
         return text_response(401, ACL_DISABLED)
-    if not (await api.agent.access.authorizer(api.token(req))).agent_write(api.config.node_name):
-        raise PermissionDeniedError
+    (await api.agent.access.authorizer(api.token(req))).require("agent:write", api.config.node_name)
     with decode_errors("Request decode failed"):
         read = partial(parse_fields, go_type="api.AgentToken", token="")
         (token,) = await api.decode(read, req.request.body)

@@ -8,12 +8,17 @@ from msgspec.structs import replace
 
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.errors import AclNotFoundError
 from proconsul.domain.json_decode import decode_json
 from proconsul.domain.json_view import json_view
-from proconsul.interfaces.http.acl.endpoints import call_acl, decoded, delete_row, refused
+from proconsul.interfaces.http.acl.endpoints import (
+    call_acl,
+    decoded,
+    delete_row,
+    not_found,
+    refused,
+)
 from proconsul.interfaces.http.api import HttpApi
-from proconsul.interfaces.http.errors import decode_errors
+from proconsul.interfaces.http.errors import HttpError, decode_errors
 from proconsul.interfaces.http.json_body import Rows
 from proconsul.interfaces.http.options import query_options
 from proconsul.interfaces.http.query import ApiRequest
@@ -33,7 +38,7 @@ async def login(api: HttpApi, req: ApiRequest) -> Response:
 async def logout(api: HttpApi, req: ApiRequest) -> Response:
     """POST /v1/acl/logout"""
     if not api.token(req):
-        raise AclNotFoundError
+        raise HttpError(401, "Supplied token does not exist")
     await api.agent.rpc(methods.ACL_LOGOUT, r.ACLLogoutRequest(**_options(api, req)))
     return api.json(req, True)
 
@@ -60,7 +65,7 @@ async def rule(api: HttpApi, req: ApiRequest) -> Response:
     request = r.ACLBindingRuleGetRequest(binding_rule_id=req.rest, **options)
     out = await call_acl(api, methods.ACL_BINDING_RULE_READ, request)
     if out.binding_rule is None:
-        return Response(404)
+        raise not_found("binding rule")
     return api.json(req, json_view(out.binding_rule), api.meta(out))
 
 
@@ -85,7 +90,7 @@ async def auth_method(api: HttpApi, req: ApiRequest) -> Response:
     request = r.ACLAuthMethodGetRequest(auth_method_name=req.rest, **options)
     out = await call_acl(api, methods.ACL_AUTH_METHOD_READ, request)
     if out.auth_method is None:
-        return Response(404)
+        raise not_found("auth method")
     return api.json(req, json_view(out.auth_method), api.meta(out))
 
 

@@ -6,7 +6,7 @@ from functools import partial
 
 from proconsul.domain.acl import types as t
 from proconsul.domain.acl.templates import TEMPLATES, find_template, render_template
-from proconsul.domain.errors import DomainError, PermissionDeniedError
+from proconsul.domain.errors import DomainError
 from proconsul.domain.json_decode import decode_json
 from proconsul.domain.json_view import json_view
 from proconsul.interfaces.http.acl.endpoints import decoded, refused
@@ -43,8 +43,7 @@ async def preview(api: HttpApi, req: ApiRequest) -> Response:
 
 
 async def _require_acl_read(api: HttpApi, req: ApiRequest) -> None:
-    if not (await api.agent.access.authorizer(api.token(req))).acl_read():
-        raise PermissionDeniedError
+    (await api.agent.access.authorizer(api.token(req))).require("acl:read")
 
 
 def _view(name: str) -> dict[str, str]:
