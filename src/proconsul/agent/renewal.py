@@ -23,7 +23,7 @@ from proconsul.domain.agent_ca import AgentName, Issued, SignedRequest, Trust, T
 from proconsul.domain.base import decode, encode
 from proconsul.domain.options import DCSpecificRequest
 from proconsul.pki import agent_ca
-from proconsul.pki.agent_proofs import check_valid, claims_of, sign_request, split_key
+from proconsul.pki.agent_proofs import check_valid, claims_of, sign_request
 from proconsul.pki.certificates import CertificateError
 from proconsul.rpc import methods
 from proconsul.rpc.insecure import InsecureCaller
@@ -129,7 +129,9 @@ class CertificateRenewer:
             step=self._trust.step if self._trust else "",
             is_due=not self._seconds_until(self._share),
         )
-        response = await self._call(sign_request(request, self._tls.certificate_pem))
+        response = await self._call(
+            sign_request(request, self._tls.certificate_pem + self._tls.key_pem)
+        )
         if response.certificate or response.trust != self._trust:
             await self._apply(response, key)
         if response.certificate or response.trust.step != request.step:
@@ -164,7 +166,7 @@ class CertificateRenewer:
             check_valid(chain, now)
             await self._install(key, Issued(chain, trust.bundle))
         elif trust.bundle != self._bundle:
-            chain, key = split_key(self._tls.certificate_pem)
+            chain, key = self._tls.certificate_pem, self._tls.key_pem
             await self._install(key, Issued(chain, trust.bundle))
         if self._issue is not None:
             await asyncio.to_thread(tls_files.write_trust, self._data_dir, trust)
@@ -199,7 +201,7 @@ class CertificateRenewer:
         """
         if self._issue is None or self._seconds_until(RESCUE_AT_SHARE):
             return
-        chain, key = split_key(self._tls.certificate_pem)
+        chain, key = self._tls.certificate_pem, self._tls.key_pem
         with suppress(ProconsulError):  # another server may be able to sign
             issued = self._issue(claims_of(chain).name, agent_ca.signing_request(key))
             await self._install(key, Issued(issued.certificate, self._bundle))

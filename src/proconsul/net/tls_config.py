@@ -147,6 +147,11 @@ class TlsContexts:
         return self._loaded.cert_pem
 
     @property
+    def key_pem(self) -> str:
+        """The private key of `certificate_pem`."""
+        return self._loaded.key_pem
+
+    @property
     def authority_pems(self) -> tuple[str, ...]:
         """The CAs from files that are in use, without those from AutoEncrypt."""
         return self._loaded.ca_pems[len(self.config.ca_pems) :]

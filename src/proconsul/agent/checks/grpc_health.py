@@ -89,6 +89,8 @@ async def _call(
                     return body[len(frame(b"")) :]
                 case events.StreamReset():
                     raise _error("Unavailable", "the server reset the stream")
+                case _:
+                    pass
         await checkpoint()
     raise _error("ResourceExhausted", f"the response is longer than {RESPONSE_BYTES_MAX} bytes")
 

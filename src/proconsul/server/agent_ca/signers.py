@@ -160,7 +160,7 @@ class Signers:
         if state.signer(root) is None:
             key = keys.setdefault(root, agent_ca.new_key())
             request = SignedRequest(csr=agent_ca.signing_request(key), root_id=root.key_id)
-            signed = sign_request(request, self._tls.certificate_pem)
+            signed = sign_request(request, self._tls.certificate_pem + self._tls.key_pem)
             response = await context.call(methods.AGENT_CA_SIGN_INTERMEDIATE, signed)
             chain = response.certificate
             check_valid(chain, utc(context.unix_ns()))
