@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from h2 import events
 from h2.config import H2Configuration
 from h2.connection import H2Connection
+from h2.exceptions import ProtocolError
 
 Fields = Sequence[tuple[bytes, bytes]]
 
@@ -81,9 +82,9 @@ class Http2Client:
         while not self.is_closed and not condition():
             try:
                 data = await self._reader.read(1 << 16)
-            except OSError:
-                data = b""
-            received = self.http2.receive_data(data)
+                received = self.http2.receive_data(data)
+            except (OSError, ProtocolError):  # `h2` refuses frames after GOAWAY
+                data, received = b"", []
             self.is_closed = not data or events.ConnectionTerminated in map(type, received)
             for event in received:
                 self._on_event(event)

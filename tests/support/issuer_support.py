@@ -59,7 +59,9 @@ class Issuer:
     async def respond(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer):
             self.requests.append(head := await reader.readuntil(b"\r\n\r\n"))
-            await reader.readexactly(int(head.split(b"Content-Length:")[1].split()[0]))
+            await reader.readexactly(
+                int(head.partition(b"Content-Length:")[2].partition(b"\r")[0] or 0)
+            )
             response = self.documents.get(head.split()[1].decode(), b"HTTP/1.1 404 No\r\n\r\n")
             await self.responsive.wait()
             if not isinstance(response, bytes):

@@ -25,7 +25,8 @@ UNPARSED_BYTES_MAX = 64 << 10
 """The limit for the frames of one block of headers. `h2` would collect 1 MiB."""
 SETTINGS_MAX = 64
 """A change of settings visits every stream. gRPC sends about ten while its windows grow."""
-_PREFACE_BYTES, _FRAME_HEADER_BYTES = 24, 9
+FRAME_HEADER_BYTES = 9
+_PREFACE_BYTES = 24
 _CONTINUATION = 9
 
 
@@ -153,7 +154,7 @@ class Http2Driver:
 
     async def _read_frame(self) -> bytes:
         """Reads exactly one frame, because `h2` parses all that it gets, and checks lengths too late."""
-        header = await self._read(_FRAME_HEADER_BYTES)
+        header = await self._read(FRAME_HEADER_BYTES)
         size, kind = int.from_bytes(header[:3]), header[3]
         self._unparsed = self._unparsed + size if kind == _CONTINUATION else size
         if size > FRAME_BYTES_MAX or self._unparsed > UNPARSED_BYTES_MAX:

@@ -13,12 +13,14 @@ import socket
 import ssl
 import threading
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import TypeVar
 
 from proconsul.net import trust
 from proconsul.runtime.loops import LoopThread
 from proconsul.runtime.workers import WorkerPool
-from proconsul.util.address import is_ip
+from proconsul.util.address import host_port, is_ip
+from proconsul.util.gourl import Url
 
 T = TypeVar("T")
 
@@ -39,8 +41,8 @@ def _tls_loop() -> LoopThread:
 
 async def addresses_of(host: str) -> list[str]:
     """Returns the IP addresses of a host, at least one. Raises OSError."""
-    if is_ip(host):
-        return [host]
+    if not host or is_ip(host):
+        return [host or "127.0.0.1"]  # as in Go, ":80" is a port of this machine
     lookup = functools.partial(socket.getaddrinfo, host, None, type=socket.SOCK_STREAM)
     found = await _lookups().run(lookup)
     return [str(address[0]) for *_, address in found]
@@ -52,21 +54,47 @@ async def converse(
     tls: ssl.SSLContext | None,
     server_name: str,
     exchange: Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[T]],
+    proxy: Url | None = None,
 ) -> T:
     """Connects to the first address of `host` that accepts, runs `exchange`, and disconnects. Raises OSError.
 
     With `tls`, the certificate must be for `server_name`, or else for `host`, and `exchange` runs on
-    another thread.
+    another thread. Such a connection can pass through an HTTP `proxy`.
     """
 
     async def connected() -> T:
-        reader, writer = await _connection(host, port, tls, server_name)
+        if proxy is None:
+            reader, writer = await _connection(host, port, tls, server_name)
+        else:
+            reader, writer = await _connection(proxy.host, proxy.port, None, "")
         try:
+            if proxy is not None and tls is not None:
+                await _open_tunnel(reader, writer, host_port((host, port)), proxy)
+                await writer.start_tls(tls, server_hostname=(server_name or host).removesuffix("."))
             return await exchange(reader, writer)
         finally:
             writer.transport.abort()
 
     return await (connected() if tls is None else _tls_loop().run(connected()))
+
+
+async def _open_tunnel(
+    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, target: str, proxy: Url
+) -> None:
+    credentials = proxy.authorization and f"Proxy-Authorization: {proxy.authorization}\r\n"
+    writer.write(f"CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{credentials}\r\n".encode())
+    try:
+        head = await reader.readuntil(b"\r\n\r\n")
+    except (asyncio.IncompleteReadError, asyncio.LimitOverrunError):
+        head = b""
+    if head.split()[1:2] != [b"200"]:
+        status = head[:80].partition(b"\r")[0].decode("latin-1") or "no response"
+        raise OSError(f"the proxy refused the tunnel ({status})")
+    # Bytes behind the head would pass for a part of the encrypted response.
+    with suppress(TimeoutError):
+        async with asyncio.timeout(0):
+            await reader.read(1)
+        raise OSError("the proxy sent data before the TLS handshake")
 
 
 async def _connection(
@@ -85,7 +113,10 @@ async def _connection(
 
 
 async def tls_context(skip_verify: bool, alpn: str = "") -> ssl.SSLContext:
-    """Returns a shared context. A thread reads the system's authorities, which takes tens of milliseconds."""
+    """Returns a shared context. A thread reads the system's authorities, which takes tens of milliseconds.
+
+    `alpn` has the protocols to offer, separated by commas.
+    """
     if skip_verify:
         return _context(True, alpn)
 
@@ -100,5 +131,5 @@ async def tls_context(skip_verify: bool, alpn: str = "") -> ssl.SSLContext:
 def _context(skip_verify: bool, alpn: str) -> ssl.SSLContext:
     context = trust.client_context(verify=not skip_verify)
     if alpn:
-        context.set_alpn_protocols([alpn])
+        context.set_alpn_protocols(alpn.split(","))
     return context

@@ -163,7 +163,7 @@ class TlsContexts:
 
     def client(self, *, verify: bool = True, alpn: str | None = None) -> ssl.SSLContext:
         """Returns a context for dialling. `verify` requires a chain to our CA, but checks no names."""
-        names = (alpn,) if alpn else ()
+        names = tuple(alpn.split(",")) if alpn else ()
         return self._get("client", verify, names)
 
     def for_checks(self, verify: bool, alpn: str = "") -> ssl.SSLContext:

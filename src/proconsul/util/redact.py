@@ -14,7 +14,12 @@ _ARGUMENT = re.compile(r"((?:token|secret|password|api[-_]?key)=)[^\s&\"']+", re
 
 def redact_credentials(text: str) -> str:
     """Hides the passwords in URLs, and the values of parameters and flags such as `token=`."""
-    return _ARGUMENT.sub(rf"\1{HIDDEN}", _URL_PASSWORD.sub(rf"\1{HIDDEN}", text))
+    return _ARGUMENT.sub(rf"\1{HIDDEN}", redact_password(text))
+
+
+def redact_password(text: str) -> str:
+    """Hides only the passwords in URLs."""
+    return _URL_PASSWORD.sub(rf"\1{HIDDEN}", text)
 
 
 def redact_uuids(text: str) -> str:

@@ -10,22 +10,23 @@ import os
 import socket
 import ssl
 from collections.abc import Mapping, Sequence
-from functools import partial
 from typing import TYPE_CHECKING
-from urllib.parse import urljoin, urlsplit
+from urllib.parse import urlsplit
 
+from proconsul.net.http.fetch import REDIRECTS, fetch, redirect_target, with_defaults, without
 from proconsul.net.outbound import addresses_of, converse, tls_context
 from proconsul.runtime.scheduler import checkpoint
-from proconsul.runtime.workers import load
 from proconsul.util import defaults
-from proconsul.util.address import excess_in_target, host_port
+from proconsul.util.address import host_port
 from proconsul.util.errors import ProconsulError
+from proconsul.util.gourl import is_downgrade, parse_url
+from proconsul.util.redact import redact_password
 
 if TYPE_CHECKING:
     from proconsul.net.http.client import ClientResponse
 
 REDIRECTS_MAX = 10
-_REDIRECTS = frozenset({301, 302, 303, 307, 308})
+HTTP_ALPN = "h2,http/1.1"
 _REDIRECTS_AS_IS = frozenset({307, 308})
 USER_AGENT = "Consul Health Check"
 
@@ -101,65 +102,36 @@ async def http_probe(
     is returned. `context` replaces the system's certificate authorities; the certificate must then be valid
     for `server_name`. A long `body` should be given in chunks, which are sent one at a time.
     """
-    await load("proconsul.net.http.client")
-    from proconsul.net.http.client import send_request
-
-    await checkpoint()  # thousands of checks may have waited for the import
-
+    headers, chunks = headers or {}, [body.encode()] if isinstance(body, str) else body
+    usual = {"User-Agent": USER_AGENT, "Accept": "text/plain, text/*, */*"}
     try:
         async with asyncio.timeout(timeout_s):
+            target = parse_url(url)
             for _ in range(max(redirects_max, 1)):
-                parts = urlsplit(url)
-                scheme, host, port = _origin(url)
-                tls = (context or await tls_context(tls_skip_verify)) if scheme == "https" else None
-                exchange = partial(
-                    send_request,
-                    method=method,
-                    target=(parts.path or "/") + (f"?{parts.query}" if parts.query else ""),
-                    headers=_with_defaults(headers or {}, parts.netloc.rpartition("@")[2]),
-                    body=[body.encode()] if isinstance(body, str) else body,
-                    body_bytes_max=output_max,
-                )
-                response = await converse(host, port, tls, server_name, exchange)
-                if not (redirects_max and response.status in _REDIRECTS and response.location):
+                if target.scheme == "https":
+                    context = context or await tls_context(tls_skip_verify, HTTP_ALPN)
+                response = await fetch(
+                    method, target, with_defaults(headers, usual), chunks,
+                    tls=context, server_name=server_name, body_bytes_max=output_max,
+                )  # fmt: skip
+                if not (redirects_max and response.status in REDIRECTS and response.location):
                     return response
-                url = _redirect_target(url, response.location)
-                if _origin(url) != (scheme, host, port):
-                    headers = None
+                url = redirect_target(url, response.location)
+                previous, target = target, parse_url(url)
+                if target.host != previous.host or is_downgrade(previous, target):
+                    headers = {}
+                elif urlsplit(response.location).scheme:
+                    headers = without(headers, "Host")
                 if response.status not in _REDIRECTS_AS_IS:
-                    method, body = ("HEAD" if method == "HEAD" else "GET"), ""
+                    method, chunks = ("HEAD" if method == "HEAD" else "GET"), []
         problem = f"stopped after {redirects_max} redirects"
     except TimeoutError:
         problem = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)"
     except (ssl.SSLError, ValueError) as error:
         problem = str(error)
     except OSError as error:
-        problem = _dial_failure(host_port(_origin(url)[1:]), error)
-    raise ProbeError(f'{method.capitalize()} "{url}": {problem}')
-
-
-def _redirect_target(url: str, location: str) -> str:
-    """Returns the URL that a redirect leads to. Raises ValueError, also if it is too long."""
-    if problem := excess_in_target(location) or excess_in_target(url := urljoin(url, location)):
-        raise ValueError(f"the redirect is too long: {problem}")
-    return url
-
-
-def _origin(url: str) -> tuple[str, str, int]:
-    """Returns the scheme, host and port of a URL. Raises `ProbeError` or ValueError."""
-    parts = urlsplit(url)
-    if parts.scheme not in ("http", "https") or not parts.hostname:
-        raise ProbeError(f"{url}: the URL must begin with http:// or https:// and contain a host")
-    return parts.scheme, parts.hostname, parts.port or (443 if parts.scheme == "https" else 80)
-
-
-def _with_defaults(headers: Mapping[str, Sequence[str]], host: str) -> dict[str, Sequence[str]]:
-    given = {name.lower() for name, values in headers.items() if values}
-    usual = {"Host": host, "User-Agent": USER_AGENT, "Accept": "text/plain, text/*, */*"}
-    return {
-        **headers,
-        **{name: [value] for name, value in usual.items() if name.lower() not in given},
-    }
+        problem = _dial_failure(host_port((target.host, target.port)), error)
+    raise ProbeError(f'{method.capitalize()} "{redact_password(url)}": {problem}')
 
 
 ALPN = "h2"

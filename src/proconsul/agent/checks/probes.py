@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from proconsul.agent.checks.docker import DEFAULT_HOST, parse_host, run_in_container
 from proconsul.agent.checks.network import (
     ALPN,
+    HTTP_ALPN,
     REDIRECTS_MAX,
     ProbeError,
     http2_ping,
@@ -26,6 +27,7 @@ from proconsul.runtime.workers import load
 from proconsul.util import defaults
 from proconsul.util.address import parse_host_port
 from proconsul.util.goduration import format_duration
+from proconsul.util.redact import redact_password
 
 TIMEOUT_S = 10.0
 SCRIPT_TIMEOUT_S = 30.0
@@ -121,15 +123,14 @@ class Probes:
             body=spec.how.body,
             tls_skip_verify=spec.how.tls_skip_verify,
             redirects_max=REDIRECTS_MAX if not spec.how.disable_redirects else 0,
-            context=tls.context(not spec.how.tls_skip_verify) if tls else None,
+            context=tls.context(not spec.how.tls_skip_verify, HTTP_ALPN) if tls else None,
             server_name=self._server_name(spec),
             timeout_s=spec.timeout_s or TIMEOUT_S,
             output_max=spec.output_max,
         )
         text = response.body.decode("utf-8", "replace")
-        output = (
-            f"HTTP {method} {spec.how.http}: {response.status} {response.reason} Output: {text}"
-        )
+        status = f"{response.status} {response.reason}".rstrip()
+        output = f"HTTP {method} {redact_password(spec.how.http)}: {status} Output: {text}"
         if 200 <= response.status <= 299:
             return PASSING, output
         return (WARNING if response.status == HTTP_TOO_MANY_REQUESTS else CRITICAL), output

@@ -7,7 +7,6 @@ general reverse proxy: only the path and the query go out, and only the status a
 from __future__ import annotations
 
 import asyncio
-from functools import partial
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
@@ -19,9 +18,9 @@ from proconsul.interfaces.http.errors import HttpError, bad_request
 from proconsul.interfaces.http.query import ApiRequest, split_target
 from proconsul.interfaces.http.responses import JSON_HEAD
 from proconsul.net.http import Response
+from proconsul.net.http.fetch import fetch
 from proconsul.net.http.message import STATUS_LINES
-from proconsul.net.outbound import converse, tls_context
-from proconsul.runtime.workers import load
+from proconsul.util.gourl import parse_url
 
 if TYPE_CHECKING:
     from proconsul.net.http.client import ClientResponse
@@ -70,22 +69,13 @@ def _target(settings: UiMetrics, req: ApiRequest) -> str:
 
 
 async def _fetch(settings: UiMetrics, target: str) -> ClientResponse:
-    await load("proconsul.net.http.client")
-    from proconsul.net.http.client import send_request
-
-    url = urlsplit(settings.base_url)
-    headers = {"host": url.netloc, "user-agent": "proconsul", **settings.add_headers}
-    exchange = partial(
-        send_request,
-        method="GET",
-        target=target,
-        headers={name: [value] for name, value in headers.items()},
-        body=[],
+    return await fetch(
+        "GET",
+        parse_url(settings.base_url)._replace(target=target),
+        {name: [value] for name, value in settings.add_headers.items()},
         body_bytes_max=RESPONSE_BYTES_MAX,
         response_bytes_max=RESPONSE_BYTES_MAX,
     )
-    tls = await tls_context(False) if url.scheme == "https" else None
-    return await converse(url.hostname or "", url.port or (443 if tls else 80), tls, "", exchange)
 
 
 def _relay(response: ClientResponse) -> Response:

@@ -1,4 +1,4 @@
-"""Sends one HTTP/1.1 request with httpcore, to a server that may be hostile.
+"""Sends one request to a server that may be hostile: with httpcore, or by HTTP/2 if TLS has agreed on it.
 
 It serves checks, Docker and watch handlers. The caller opens the connection and sets the timeout. Load this
 module with `workers.load`, because httpcore takes 0.1 s and 5 MB.
@@ -7,8 +7,10 @@ module with `workers.load`, because httpcore takes 0.1 s and 5 MB.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import suppress
+import re
+import zlib
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
+from contextlib import aclosing, suppress
 from string import punctuation
 from typing import NamedTuple
 from urllib.parse import quote
@@ -16,16 +18,28 @@ from urllib.parse import quote
 import httpcore
 from typing_extensions import override
 
+from proconsul.net import http2_client
+from proconsul.net.http.fetch import RESPONSE_BYTES_MAX
+from proconsul.net.http.message import STATUS_LINES, reason
+from proconsul.net.http.syntax import FIELD_VALUE, TOKEN
 from proconsul.runtime.scheduler import checkpoint
 
-RESPONSE_BYTES_MAX = 1 << 20
-"""How much of a response is read by default, head and body together."""
 BLANKS_MAX = 2048
 """How many spaces, tabs and line breaks may arrive without any byte of the body. httpcore's parser takes
 quadratic time for them, and holds the GIL meanwhile: a header of 100 KB would take a minute."""
 _READ_BYTES = BLANKS_MAX // 2
 _QUOTED_CHARS_MAX = 256
 _FRAMING = frozenset({"connection", "content-length", "transfer-encoding"})
+_WITH_BODY = frozenset({"POST", "PUT", "PATCH"})
+_TOKEN, _VALUE = re.compile(TOKEN), re.compile(FIELD_VALUE)
+_SPACE_IN_NAME = re.compile(rb"(?!HTTP/)[^\s:]+ [^:]*:")
+_SPACES_BEFORE_STATUS = re.compile(rb"\A(HTTP/\d\.\d ) +")
+_INVALID = "invalid method or header, for example with a line break"
+_GZIP_FORMAT = 16 + zlib.MAX_WBITS
+
+_Fields = list[tuple[bytes, bytes]]
+_Parts = AsyncGenerator[dict[bytes, bytes] | bytes]
+"""The headers of a response, with `:status` as in HTTP/2, and then the parts of its body."""
 
 
 class ClientResponse(NamedTuple):
@@ -55,36 +69,97 @@ async def send_request(
 
     Raises OSError, or ValueError if the request or the head of the response is invalid.
     """
+    fields, target = _fields(method, headers, body), quote(target, safe=punctuation)
+    if asks_for_gzip := method != "HEAD" and not {"accept-encoding", "range"} & {
+        *map(str.lower, headers)
+    }:
+        fields.append((b"Accept-Encoding", b"gzip"))
+    tls = writer.get_extra_info("ssl_object")
+    if tls is not None and tls.selected_alpn_protocol() == "h2":
+        fields = _with_pseudo_headers(method, target, fields)
+        parts = http2_client.exchange(reader, writer, fields, b"".join(body))
+    else:
+        parts = _exchange(_Stream(reader, writer, response_bytes_max), method, target, fields, body)
+    async with aclosing(parts):
+        if not isinstance(first := await anext(parts, b""), dict):
+            raise ValueError("the response has no headers")
+        head = {name: value.decode(errors="replace") for name, value in first.items()}
+        is_gzip = asks_for_gzip and head.get(b"content-encoding", "").lower() == "gzip"
+        tail, is_complete = await _read_body(parts, body_bytes_max, response_bytes_max, is_gzip)
+    status = int(head.get(b":status", "")[:4])
+    phrase = head.get(b":reason", reason(status)[4:] if status in STATUS_LINES else "")
+    location, content_type = head.get(b"location", ""), head.get(b"content-type", "")
+    return ClientResponse(
+        status, phrase[:_QUOTED_CHARS_MAX], location, tail, content_type, is_complete
+    )
+
+
+def _fields(method: str, headers: Mapping[str, Sequence[str]], body: Sequence[bytes]) -> _Fields:
     fields = [
         (name.encode(), value.strip(" \t").encode())
         for name, values in headers.items()
         if name.lower() not in _FRAMING
         for value in values
     ]
-    fields += [(b"Content-Length", b"%d" % sum(map(len, body))), (b"Connection", b"close")]
-    url = httpcore.URL(scheme="http", target=quote(target, safe=punctuation))
-    stream, tail, is_complete = _Stream(reader, writer, response_bytes_max), bytearray(), False
+    for name, value in [(method.encode(), b""), *fields]:
+        if not _TOKEN.fullmatch(name) or not _VALUE.fullmatch(value):
+            raise ValueError(_INVALID)
+    if any(body) or method in _WITH_BODY:  # some load balancers refuse a GET with a length
+        fields.append((b"Content-Length", b"%d" % sum(map(len, body))))
+    return fields
+
+
+def _with_pseudo_headers(method: str, target: str, fields: _Fields) -> _Fields:
+    return [
+        (b":method", method.encode()),
+        (b":scheme", b"https"),
+        (b":path", target.encode()),
+        *((b":authority", value) for name, value in fields if name.lower() == b"host"),
+        *((name, value) for name, value in fields if name.lower() != b"host"),
+    ]
+
+
+async def _read_body(
+    parts: _Parts, kept_bytes: int, left: int, is_gzip: bool
+) -> tuple[bytes, bool]:
+    """Returns the end of a body of up to `left` bytes, and whether it was complete."""
+    tail, gzip = bytearray(), zlib.decompressobj(_GZIP_FORMAT) if is_gzip else None
+    with suppress(OSError, ValueError, zlib.error):  # as in Consul, the status still counts
+        async for part in parts:
+            if isinstance(part, bytes):
+                content = gzip.decompress(part, left) if gzip else part
+                tail += content
+                del tail[:-kept_bytes]
+                if (left := left - max(len(part), len(content))) <= 0:
+                    break
+        return bytes(tail), left > 0 and (gzip is None or gzip.eof)
+    return bytes(tail), False
+
+
+async def _exchange(
+    stream: _Stream, method: str, target: str, fields: _Fields, body: Sequence[bytes]
+) -> _Parts:
+    url = httpcore.URL(scheme="http", target=target)
     connection = httpcore.AsyncHTTP11Connection(url.origin, stream)
     try:
         async with connection.stream(
-            method.encode(), url, headers=fields, content=_chunks(body)
+            method.encode(),
+            url,
+            headers=[*fields, (b"Connection", b"close")],
+            content=_chunks(body) if any(body) else None,
         ) as response:
-            with suppress(httpcore.RemoteProtocolError):  # as in Consul, the status still counts
-                async for chunk in response.aiter_stream():
-                    stream.blanks = 0
-                    tail += chunk
-                    del tail[:-body_bytes_max]
-                is_complete = stream.unread_bytes > 0
+            stream.is_in_head = False
+            yield {name.lower(): value for name, value in reversed(response.headers)} | {
+                b":status": b"%d" % response.status,
+                b":reason": response.extensions["reason_phrase"],
+            }
+            async for chunk in response.aiter_stream():
+                stream.blanks = 0
+                yield chunk
     except httpcore.LocalProtocolError:  # its message may quote a token
-        raise ValueError("invalid method or header, for example with a line break") from None
+        raise ValueError(_INVALID) from None
     except httpcore.RemoteProtocolError as error:
         raise ValueError(str(error)[:_QUOTED_CHARS_MAX]) from None
-    reason = response.extensions["reason_phrase"][:_QUOTED_CHARS_MAX]
-    first = {name.lower(): value.decode(errors="replace") for name, value in response.headers[::-1]}
-    location, content_type = first.get(b"location", ""), first.get(b"content-type", "")
-    return ClientResponse(
-        response.status, reason.decode("latin-1"), location, bytes(tail), content_type, is_complete
-    )
 
 
 async def _chunks(body: Sequence[bytes]) -> AsyncIterator[bytes]:
@@ -100,15 +175,29 @@ class _Stream(httpcore.AsyncNetworkStream):
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, bytes_max: int
     ) -> None:
         self._reader, self._writer = reader, writer
-        self.unread_bytes, self.blanks = bytes_max, 0
+        self._unread_bytes, self.blanks = bytes_max, 0
+        self.is_in_head, self._is_1_0 = True, False
 
     @override
     async def read(self, max_bytes: int, timeout: float | None = None) -> bytes:
-        data = await self._reader.read(min(max_bytes, _READ_BYTES, self.unread_bytes))
+        if not self.is_in_head:
+            size = min(max_bytes, _READ_BYTES, max(self._unread_bytes, 1))
+            return await self._count(await self._reader.read(size))
+        while self._is_ignored(line := await self._count(await self._reader.readline())):
+            pass
+        self._is_1_0 |= line.startswith(b"HTTP/1.0 ")
+        return _SPACES_BEFORE_STATUS.sub(rb"\1", line)
+
+    def _is_ignored(self, line: bytes) -> bool:
+        """Returns True for the faulty headers of simple servers, which Go ignores and httpcore does not."""
+        is_coding = line.lower().startswith(b"transfer-encoding:")
+        return (self._is_1_0 and is_coding) or _SPACE_IN_NAME.match(line) is not None
+
+    async def _count(self, data: bytes) -> bytes:
         await checkpoint()  # a read of buffered data does not suspend
-        self.unread_bytes -= len(data)
+        self._unread_bytes -= len(data)
         self.blanks += sum(map(data.count, b" \t\n"))
-        if self.blanks > BLANKS_MAX:
+        if self.blanks > BLANKS_MAX or self._unread_bytes < 0:
             raise httpcore.RemoteProtocolError("the headers of the response are too large")
         return data
 

@@ -138,6 +138,7 @@ class VaultClient:
                 body,
                 method=method,
                 server_name=access.server_name,
+                trusts_redirects=True,  # a standby sends its clients to the active node
             )
         except RemoteApiError as error:
             if not error.status:

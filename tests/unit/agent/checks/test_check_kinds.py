@@ -90,7 +90,7 @@ class Engine:
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         head = (await reader.readuntil(b"\r\n\r\n")).decode()
-        size = int(head.lower().partition("content-length: ")[2].partition("\r")[0])
+        size = int(head.lower().partition("content-length: ")[2].partition("\r")[0] or 0)
         body = await reader.readexactly(size)
         line = head.partition(" HTTP")[0]
         self.asked.append((line, json.loads(body) if body else None))

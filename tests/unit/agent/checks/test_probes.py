@@ -47,7 +47,7 @@ def _probe(
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         head = await reader.readuntil(b"\r\n\r\n")
-        size = int(head.lower().partition(b"content-length: ")[2].partition(b"\r\n")[0])
+        size = int(head.lower().partition(b"content-length: ")[2].partition(b"\r\n")[0] or 0)
         requests.append(head + await reader.readexactly(size))
         writer.write(respond(requests[-1]))
         writer.write_eof()
@@ -145,7 +145,8 @@ def test_requests_are_normalised_as_in_go() -> None:
     headers = {"Content-Length": ["9"], "X": [" é "], "host": ["mine"]}
     _, (request,) = _probe(lambda _: b"HTTP/1.1 204 No\r\n\r\n", "/é %2F", headers=headers)
     lines = set(request.decode().split("\r\n"))
-    assert {"GET /%C3%A9%20%2F HTTP/1.1", "Content-Length: 0", "X: é"} <= lines
+    assert {"GET /%C3%A9%20/ HTTP/1.1", "X: é"} <= lines
+    assert b"Content-Length" not in request
     assert b"127.0.0.1" not in request
 
 

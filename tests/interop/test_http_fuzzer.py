@@ -1,0 +1,145 @@
+"""A differential fuzzer: raw requests and HTTP checks have the same effect as with real Consul.
+
+`tests/current` runs the same tests with another fixture `consul`.
+
+    FUZZ_SECONDS   of both tests together, with random seeds; without it, the seeds are fixed
+    FUZZ_SEED      the first seed, to repeat a failure
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+import re
+import time
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import closing
+from itertools import islice
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+from agent_support import OURS, THEIRS, AgentProcess, Agents, needs_consul, ready, until
+from check_targets import Case, Targets
+from raw_requests import RawRequest, generate, has_no_length, send
+
+from proconsul.testing.certs import TestAuthority
+
+_SECONDS = float(os.environ.get("FUZZ_SECONDS", "0")) / 2
+pytestmark = [*needs_consul, pytest.mark.timeout(300 + _SECONDS)]
+
+Pair = dict[str, AgentProcess]
+UNCHANGED = ([("a", 0, b"old")], [])
+_RESET = [{"KV": {"Verb": "delete-tree"}}, {"KV": {"Verb": "set", "Key": "a", "Value": "b2xk"}}]
+
+
+@pytest.fixture(scope="module")
+def consul() -> tuple[str, ...]:
+    return THEIRS
+
+
+@pytest.fixture(scope="module")
+def pair(consul: tuple[str, ...], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
+    with closing(Agents(path := tmp_path_factory.mktemp("fuzzer"))) as agents:
+        files = TestAuthority(path).issue("agent", ["localhost"])
+        config = {"cert_file": files.certificate, "key_file": files.key, "log_level": "error"}
+        for name, command in (("ours", OURS), ("real", consul)):
+            agents.make(
+                command, name, ports={"dns": -1, "grpc": -1, "https": 8501}, **config
+            ).start("-dev")
+        yield {agent.name: ready(agent) for agent in agents.all}
+        assert "Traceback" not in agents.all[0].log()
+
+
+def _seeds(count: int) -> Iterator[int]:
+    deadline = time.monotonic() + _SECONDS
+    seed = first = int(os.environ.get("FUZZ_SEED") or (time.time_ns() % 10**9 if _SECONDS else 1))
+    while time.monotonic() < deadline if _SECONDS else seed < first + count:
+        yield seed
+        seed += 1
+
+
+def _effect(agent: AgentProcess, request: RawRequest) -> tuple[int, Any]:
+    """Returns the status and the stored state, and then restores the state."""
+    status = send(agent.address, request)
+    rows = json.loads(agent.request("GET", "/v1/kv/?recurse")[2] or "[]")
+    keys = [(row["Key"], row["Flags"], base64.b64decode(row["Value"] or "")) for row in rows]
+    services = [(row["Tags"], row["Port"]) for row in agent.get("/v1/agent/services").values()]
+    if keys != UNCHANGED[0]:
+        agent.put("/v1/txn", _RESET)
+    if services:
+        agent.put("/v1/agent/service/deregister/web")
+    return status, (keys, services)
+
+
+def _compare(request: RawRequest, pair: Pair) -> str:
+    """Returns the rule that held. All but `equal` are in docs/divergence.md, or are corrections of Go."""
+    (status, state), real = (_effect(agent, request) for agent in pair.values())
+    is_refused = status // 100 != 2 and state == UNCHANGED
+    if request.is_broken or has_no_length(request):
+        assert is_refused
+        return "incomplete body"
+    if (status, state) == real:
+        return f"equal {status}"
+    raise AssertionError(f"ours {status} {state!r:.150}, real {real!r:.150}")
+
+
+def test_raw_requests_get_the_same_status_and_store_the_same(pair: Pair) -> None:
+    rules, failures = Counter[str](), []
+    for agent in pair.values():
+        agent.put("/v1/txn", _RESET)
+    for seed in _seeds(1500):
+        request = generate(Random(seed))
+        try:
+            rules[_compare(request, pair)] += 1
+        except (AssertionError, OSError) as error:
+            failures.append(f"seed {seed}: {error!s:.300}: {_short(request.encode())}")
+    print(rules.total(), "requests:", dict(rules))
+    assert not failures, "\n".join(failures[:100])
+    assert rules["equal 200"] > rules.total() / 4
+
+
+def _short(value: object) -> str:
+    return re.sub(r"(.{1,4})\1{20,}", r"\1...", repr(value)[:40_000])[:500]
+
+
+def _results(agent: AgentProcess, cases: dict[int, Case]) -> dict[int, tuple[str, str, set[str]]]:
+    """Returns the status, the output after the URL, and the requests of each check."""
+
+    def finished() -> Any:
+        rows = agent.get("/v1/agent/checks")
+        return all(row["Output"] for row in rows.values()) and rows
+
+    rows, results = until(finished), {}
+    agent.put("/v1/agent/service/deregister/checked")
+    for seed, case in cases.items():
+        response = re.search(r": (\d{3}\b.*? ?Output: .*)", rows[str(seed)]["Output"], re.DOTALL)
+        output = " ".join(response[1].split()) if response else "no response"
+        results[seed] = rows[str(seed)]["Status"], output, set(case.requests[agent.name])
+    return results
+
+
+def test_checks_send_the_same_and_get_the_same_status(pair: Pair, tmp_path: Path) -> None:
+    statuses, failures, seeds = Counter[str](), [], _seeds(300)
+    with Targets(TestAuthority(tmp_path).issue("target", ["localhost"])).running() as targets:
+        while cases := {seed: targets.generate(seed) for seed in islice(seeds, 50)}:
+            timing = {"Interval": "1s", "Timeout": "60s"}
+            checks = [case.check | timing | {"CheckID": str(seed)} for seed, case in cases.items()]
+            service = json.dumps({"Name": "checked", "Checks": checks})
+            results = []
+            for side, agent in pair.items():
+                agent.put("/v1/agent/service/register", service.replace("SIDE", side))
+                results.append(_results(agent, cases))
+            for seed, case in cases.items():
+                ours, real = (result[seed] for result in results)
+                statuses[ours[0]] += 1
+                if differences := [
+                    both for both in zip(ours, real, strict=True) if both[0] != both[1]
+                ]:
+                    failures.append(f"seed {seed}: {differences!r:.900} {_short(case)}")
+    print(statuses.total(), "checks:", dict(statuses))
+    assert not failures, "\n".join(failures[:100])
+    assert statuses["passing"] > statuses.total() / 4
