@@ -11,7 +11,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -37,6 +37,14 @@ def denying_server(path: Path, **config: Any) -> Iterator[AgentProcess]:
         yield server
     finally:
         agents.close()
+
+
+@contextmanager
+def denying_client(path: Path, **config: Any) -> Iterator[AgentProcess]:
+    """A client agent of such a server."""
+    acl = {"enabled": True, "default_policy": "deny", "tokens": {"agent": MASTER}}
+    with denying_server(path) as server, closing(Agents(path)) as agents:
+        yield acl_ready(agents.client(SERVER, "client", server, acl=acl, **config))
 
 
 def token_for(agent: AgentProcess, rules: str) -> str:

@@ -205,7 +205,7 @@ def send(address: str, request: RawRequest) -> int:
 
 def has_no_length(request: RawRequest) -> bool:
     """Returns True if Go ignores the header that frames the body, and so takes the body for empty."""
-    lines = request.headers.lower().split(b"\n")
+    lines = request.headers.lower().replace(b"\n ", b" ").split(b"\n")
     is_chunked = any(line.startswith(b"transfer-encoding") for line in lines)
     return b"content-length:" in lines or (is_chunked and request.version == b"HTTP/1.0")
 

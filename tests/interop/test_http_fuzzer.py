@@ -33,6 +33,8 @@ pytestmark = [*needs_consul, pytest.mark.timeout(300 + _SECONDS)]
 
 Pair = dict[str, AgentProcess]
 UNCHANGED = ([("a", 0, b"old")], [])
+_MALFORMED = {0, 400, 417, 501, 505}
+"""Either fault of a request may be found first. In HTTP/2, Go resets the stream instead of responding."""
 _RESET = [{"KV": {"Verb": "delete-tree"}}, {"KV": {"Verb": "set", "Key": "a", "Value": "b2xk"}}]
 
 
@@ -76,7 +78,7 @@ def _effect(agent: AgentProcess, request: RawRequest) -> tuple[int, Any]:
 
 
 def _compare(request: RawRequest, pair: Pair) -> str:
-    """Returns the rule that held. All but `equal` are in docs/divergence.md, or are corrections of Go."""
+    """Returns the rule that held. docs/divergence.md has those with another effect than in Consul."""
     (status, state), real = (_effect(agent, request) for agent in pair.values())
     is_refused = status // 100 != 2 and state == UNCHANGED
     if request.is_broken or has_no_length(request):
@@ -84,6 +86,21 @@ def _compare(request: RawRequest, pair: Pair) -> str:
         return "incomplete body"
     if (status, state) == real:
         return f"equal {status}"
+    if is_refused and real[1] == UNCHANGED and {status, real[0]} <= _MALFORMED:
+        return "malformed for both"
+    path, _, query = request.target.partition(b"?")
+    refusals = {
+        "not UTF-8": b"%FF" in path and status == 400,
+        "too large without a length": len(request.body) > 512 << 10 and status == 413,
+        "space in a path of HTTP/2": b" " in path and status == 400,
+        "semicolon, as since Go 1.17": b";" in query and pair["real"].command == THEIRS,
+    }
+    if is_refused and any(refusals.values()):
+        return next(rule for rule, applies in refusals.items() if applies)
+    if real[0] == 301 and re.search(rb"/kv/.*(//|\.\.)", path) and state[0].count(UNCHANGED[0][0]):
+        return "// or .. in a key"
+    if request.method == b"DELETE" and re.search(rb"%(0.|FF|C2)", path) and state == UNCHANGED:
+        return "deletion of an unprintable name"
     raise AssertionError(f"ours {status} {state!r:.150}, real {real!r:.150}")
 
 

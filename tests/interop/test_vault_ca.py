@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from acl_support import call, call_json
+from acl_support import MASTER, call, call_json
 from agent_support import until
 from login_support import secure_client
 from mesh_ca_support import accepted
@@ -59,3 +59,25 @@ def test_the_root_moves_to_vault_and_back(tmp_path: Path) -> None:
         vault.call("sys/leases/revoke-prefix/auth/root-dc1", sync=True)
         assert accepted(until(lambda: call_json(agent, "GET", f"{LEAF}late")), root())
         rotate("consul", {})
+
+
+def test_a_standby_redirects_to_the_active_node(tmp_path: Path) -> None:
+    with secure_client(tmp_path, connect={"enabled": True}) as agent:
+        storage = {"consul": {"address": f"{agent.address}:8500", "token": MASTER}}
+        settings: dict[str, Any] = {
+            "storage": storage,
+            "disable_clustering": True,
+            "cluster_addr": "",
+        }
+        with (
+            Vault(tmp_path / "active").running(**settings) as active,
+            active.standby(tmp_path / "standby").running(**settings) as standby,
+        ):
+            leader = until(
+                lambda: (found := standby.call("sys/leader"))["leader_address"] and found
+            )
+            assert not leader["leader_cluster_address"]  # so it cannot forward requests
+            config = active.ca_config("root", "dc1", approle=True) | {"address": standby.address}
+            call_json(agent, "PUT", CONFIG, {"Provider": "vault", "Config": config})
+            root = active.call("root/cert/ca")["data"]["certificate"]
+            assert accepted(call_json(agent, "GET", f"{LEAF}web"), root)

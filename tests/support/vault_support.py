@@ -32,6 +32,7 @@ class Vault:
         self.home, self._connect, self.port = home, connect, free_port()
         self.files = TestAuthority(home).server("any", "vault")
         self.address, self.token, self.unseal_key = f"https://127.0.0.1:{self.port}", "", ""
+        self._active: Vault | None = None
 
     @contextmanager
     def running(self, prefix: Sequence[str] = (), **settings: Any) -> Iterator[Vault]:
@@ -82,7 +83,14 @@ class Vault:
 
     def unseal(self) -> None:
         self.call("sys/unseal", key=self.unseal_key)
-        until(lambda: self.call("sys/mounts"), "Vault is active")
+        if self._active is None:
+            until(lambda: self.call("sys/mounts"), "Vault is active")
+
+    def standby(self, home: Path) -> Vault:
+        """Returns another node, which must run with the same storage."""
+        other = Vault(home, self._connect)
+        other.files, other.unseal_key, other._active = self.files, self.unseal_key, self
+        return other
 
     @contextmanager
     def sealed(self) -> Iterator[None]:

@@ -61,6 +61,11 @@ def prometheus() -> str:
     return missing("no prometheus in .peers: run scripts/get-programs")
 
 
+def prometheus_with_http2() -> str:
+    """Returns the path of a later Prometheus, whose service discovery speaks HTTP/2."""
+    return str(_from_conda("bin/prometheus"))
+
+
 def nomad() -> str:
     """Returns the path of Nomad."""
     return str(_from_conda("bin/nomad"))
@@ -135,6 +140,11 @@ def node() -> str:
 def go() -> str:
     """Returns the path of Go, whose `pprof` reads profiles."""
     return shutil.which("go") or missing("no go: apt-get install golang-go")
+
+
+def maven() -> str:
+    """Returns the path of Maven, which needs a JDK of version 17 or later."""
+    return shutil.which("mvn") or missing("no mvn: apt-get install maven default-jdk-headless")
 
 
 def chromium() -> str:

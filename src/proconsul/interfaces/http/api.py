@@ -376,7 +376,8 @@ class HttpApi:
         if not path.isprintable() and not (
             self.config.unprintable_paths_allowed or _removes(request.method, path)
         ):
-            raise HttpError(400)
+            is_utf8 = path.encode(errors="ignore").decode() == path
+            raise HttpError(400, "" if is_utf8 else "The path is not valid UTF-8")
         return path, query
 
     def _outside(self, path: str, query: bytes, request: Request) -> Response:

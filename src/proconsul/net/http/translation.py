@@ -35,7 +35,7 @@ def translate_head(fields: Iterable[tuple[bytes, bytes]], *, has_body: bool) -> 
             raise BadRequestError(f"the header {name.decode()} is not valid in HTTP/2")
         elif name == b"host":
             host = value
-        else:
+        elif name != b"expect" or value.lower() == b"100-continue":  # Go ignores others here
             lines.append(b"%b: %b\r\n" % (name, value))
             if name == b"content-length":
                 length = syntax.parse_length(value)

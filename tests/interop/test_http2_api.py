@@ -1,0 +1,66 @@
+"""The API by HTTP/2, through a client agent with default deny."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterator
+
+import pytest
+from acl_support import MASTER, call, call_json
+from agent_support import AgentProcess, until
+from audit_support import find_events
+from http2_client import http2_connection
+from programs_support import denying_client, token_for
+
+from proconsul.testing.certs import TestAuthority
+
+
+@pytest.fixture(scope="module")
+def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AgentProcess]:
+    files = TestAuthority(path := tmp_path_factory.mktemp("http2")).issue("https", ["localhost"])
+    with denying_client(
+        path,
+        ports={"dns": -1, "https": 8501},
+        tls={"https": {"cert_file": files.certificate, "key_file": files.key}},
+        audit={"enabled": True, "sink": {"file": {"path": "audit.json"}}},
+    ) as agent:
+        yield agent
+        assert "Traceback" not in agent.log()
+
+
+def test_each_stream_has_its_own_token_and_audit_line(agent: AgentProcess) -> None:
+    token = [(b"x-consul-token", token_for(agent, 'key "a" { policy = "write" }').encode())]
+
+    async def run() -> list[int]:
+        async with http2_connection(agent.address, 8501) as client:
+            return [
+                (await client.reply(client.begin(method, b"/v1/kv/a", fields))).status
+                for method in (b"PUT", b"GET", b"GET", b"GET")
+                for fields in (token, [])
+            ]
+
+    assert asyncio.run(run()) == [200, 403] * 4
+    for outcome in ("success", "denied"):
+        until(
+            lambda o=outcome: find_events(
+                agent.path / "audit.json", o, object={"op": "set", "key": "a"}
+            )
+        )  # type: ignore[misc]
+
+
+def test_a_large_snapshot_travels_in_both_directions(agent: AgentProcess) -> None:
+    token, value = [(b"x-consul-token", MASTER.encode())], os.urandom(250_000).hex()
+    for number in range(8):
+        call_json(agent, "PUT", f"/v1/kv/large/{number}", value)
+
+    async def run() -> int:
+        async with http2_connection(agent.address, 8501) as client:
+            saved = await client.get(b"/v1/snapshot", token)
+            await client.reply(client.begin(b"DELETE", b"/v1/kv/large?recurse", token))
+            restore = client.begin(b"PUT", b"/v1/snapshot", token, end=False)
+            await client.send(restore, bytes(saved.body))
+            return (await client.reply(restore)).status
+
+    assert asyncio.run(run()) == 200
+    until(lambda: call(agent, "GET", "/v1/kv/large/7?raw")[2] == value)
