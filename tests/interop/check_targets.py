@@ -47,7 +47,8 @@ HEADERS: list[dict[str, list[str]]] = [
 ]  # fmt: skip
 STATUSES = [200, 201, 204, 299, 300, 301, 304, 401, 429, 500, 503, 999]
 STATUS_LINES = [
-    b"HTTP/1.1 %d OK", b"HTTP/1.0 %d OK", b"HTTP/1.1 %d", b"HTTP/1.1  %d Two: words", b"HTTP/1.1 %d gr\xc3\xbcn",
+    b"HTTP/1.1 %d OK", b"HTTP/1.0 %d OK", b"HTTP/1.1 %d", b"HTTP/1.1  %d Two: words",
+    b"HTTP/1.1 %d gr\xc3\xbcn",
     b"HTTP/1.1 100 Continue\n\nHTTP/1.1 %d OK", b"HTTP/1.1 103 Hints\nLink: </a>\n\nHTTP/1.1 %d OK",
     b"HTTP/2.0 %d OK", b"ICY %d OK", b"\nHTTP/1.1 %d OK",
 ]  # fmt: skip
@@ -62,7 +63,7 @@ FRAMINGS = [
     (b"Transfer-Encoding: Chunked", b"2;a\r\nfi\r\n2\r\nne\r\n0\r\nA: b\r\n\r\n"),
     (b"Transfer-Encoding: chunked\nContent-Length: 1", b"4\r\nfine\r\n0\r\n\r\n"),
     (b"Transfer-Encoding: chunked", b"3\r\ncut\r\n"), (b"Transfer-Encoding: identity", b"fine"),
-    (b"Content-Encoding: gzip", gzip.compress(b"fine", mtime=0)), (b"Content-Encoding: gzip", b"not compressed"),
+    (b"Content-Encoding: gzip", gzip.compress(b"fine", mtime=0)), (b"Content-Encoding: gzip", b"plain text"),
     (b"B: c", b"x" * 9000 + b"end"),
 ]  # fmt: skip
 LOCATIONS = [

@@ -73,8 +73,9 @@ JSON_FORMS = [
     b"/**/%b",
 ]
 TAGS = [
-    b'"Tags":["a"]', b'"tAGS":["a"]', b'"Tags":["a"],"Tags":["b"]', b'"\\u0054ags":["\\u00fc\\/"]', b'"Tags":null',
-    b'"Tags":["\xfc"]', b'"Tags":["\\ud800"]', b'"Tags":["\\ud83d\\ude00"]', b'"Tags":["a",]', b'"Tags":["\t"]',
+    b'"Tags":["a"]', b'"tAGS":["a"]', b'"Tags":["a"],"Tags":["b"]', b'"\\u0054ags":["\\u00fc\\/"]',
+    b'"Tags":["\xfc"]', b'"Tags":["\\ud800"]', b'"Tags":["\\ud83d\\ude00"]', b'"Tags":["a",]',
+    b'"Tags":["\t"]', b'"Tags":null',
     b'"Tags":[null]', b'"Port":8e1', b'"Port":80.0', b'"Port":"80"', b'"Port":-0', b'"Port":1,"port":null',
 ]  # fmt: skip
 LENGTHS = [

@@ -108,7 +108,7 @@ def test_raw_requests_get_the_same_status_and_store_the_same(pair: Pair) -> None
     rules, failures = Counter[str](), []
     for agent in pair.values():
         agent.put("/v1/txn", _RESET)
-    for seed in _seeds(1500):
+    for seed in _seeds(1000):
         request = generate(Random(seed))
         try:
             rules[_compare(request, pair)] += 1

@@ -106,5 +106,4 @@ def test_300_services_are_watched_over_a_few_connections(tmp_path: Path) -> None
             until(lambda: "127.0.0.9:81" in str(targets()), step=0.5)
             sockets = ["ss", "-Htn", "state", "established", "src", discovery["server"]]
             until(lambda: 0 < len(subprocess.check_output(sockets).splitlines()) <= 3, step=0.5)
-            print(subprocess.check_output(sockets).decode())
             assert "Error refreshing" not in (tmp_path / "log").read_text()

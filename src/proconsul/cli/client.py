@@ -12,7 +12,7 @@ import os
 import re
 import socket
 from collections.abc import Iterator, Mapping
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from typing import IO, TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote, urlencode
 
@@ -20,6 +20,7 @@ from proconsul.cli.errors import CommandError, error_prefix, os_reason
 from proconsul.config.goflags import Parsed, parse_bool
 from proconsul.util.defaults import HTTP_PORT
 from proconsul.util.errors import ConfigError
+from proconsul.util.gourl import parse_url, proxy_for
 from proconsul.util.unsupported import PARTITIONS
 
 if TYPE_CHECKING:
@@ -176,9 +177,7 @@ class Client:
         """Yields the lines of a GET as they arrive, until the agent ends the response."""
         target = self._target(path, self._read_query(query))
         try:
-            with closing(self._connection()) as connection:
-                connection.request("GET", target, headers=self._headers())
-                response = _checked(connection.getresponse())
+            with self._exchange("GET", target, None) as response:
                 while line := response.readline():
                     yield line.decode("utf-8", "replace").rstrip("\r\n")
         except http.client.HTTPException:
@@ -221,22 +220,47 @@ class Client:
             merged["stale"] = ""
         return merged
 
-    def _connection(self) -> http.client.HTTPConnection:
-        """Returns a connection. The socket is opened here, since name and address may differ."""
+    @contextmanager
+    def _exchange(
+        self, method: str, target: str, body: bytes | IO[bytes] | None
+    ) -> Iterator[http.client.HTTPResponse]:
+        """Sends a request, and yields the response. Raises `ApiError` unless its status is 200."""
+        is_unix = self.settings.scheme == "unix"
+        with error_prefix("Error connecting to Consul agent", ValueError):
+            url = parse_url(f"http://localhost{target}" if is_unix else self._url(target))
+            proxy = proxy_for(url, os.environ)
+        headers, target = {"Host": url.authority, **self._headers()}, url.target
+        if body is not None and not isinstance(body, bytes):
+            headers["Content-Length"] = str(os.fstat(body.fileno()).st_size)
+        peer = proxy or url
+        with closing(http.client.HTTPConnection(peer.host, peer.port)) as connection:
+            if proxy is not None:
+                credentials = (
+                    {"Proxy-Authorization": proxy.authorization} if proxy.authorization else {}
+                )
+                if url.scheme == "https":
+                    connection.set_tunnel(url.host, url.port, credentials)
+                else:
+                    headers, target = headers | credentials, str(url)
+            self._connect(connection, url.host)
+            # An agent may refuse a body before it is complete. The reason is in the response.
+            with suppress(BrokenPipeError, ConnectionResetError):
+                connection.request(method, target, body=body, headers=headers)
+            yield _checked(connection.getresponse())
+
+    def _connect(self, connection: http.client.HTTPConnection, host: str) -> None:
+        """Opens the socket. `http.client` cannot verify another name than the one that it dials."""
         s = self.settings
         if s.scheme == "unix":
-            connection = http.client.HTTPConnection("localhost")
             connection.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
             connection.sock.connect(s.address)
-            return connection
-        connection = http.client.HTTPConnection(s.address)
+            return
         with error_prefix("Error connecting to Consul agent", ConfigError):
             context = self._tls_context() if s.scheme == "https" else None
         connection.connect()
         if context is not None:
-            name = (s.tls_server_name or connection.host).removesuffix(".")
+            name = (s.tls_server_name or host).removesuffix(".")
             connection.sock = context.wrap_socket(connection.sock, server_hostname=name)
-        return connection
 
     def _tls_context(self) -> ssl.SSLContext:
         from proconsul.net import trust
@@ -277,15 +301,8 @@ class Client:
     ) -> dict[str, str]:
         """Sends a request and writes the response's body to `out`. Returns the headers."""
         target = self._target(path, query)
-        headers = self._headers()
-        if body is not None and not isinstance(body, bytes):
-            headers["Content-Length"] = str(os.fstat(body.fileno()).st_size)
         try:
-            with closing(self._connection()) as connection:
-                # An agent may refuse a body before it is complete. The reason is in the response.
-                with suppress(BrokenPipeError, ConnectionResetError):
-                    connection.request(method, target, body=body, headers=headers)
-                response = _checked(connection.getresponse())
+            with self._exchange(method, target, body) as response:
                 while data := response.read(_READ_BYTES):
                     if out is not None:
                         out.write(data)

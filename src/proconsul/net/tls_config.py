@@ -163,12 +163,12 @@ class TlsContexts:
 
     def client(self, *, verify: bool = True, alpn: str | None = None) -> ssl.SSLContext:
         """Returns a context for dialling. `verify` requires a chain to our CA, but checks no names."""
-        names = tuple(alpn.split(",")) if alpn else ()
+        names = (alpn,) if alpn else ()
         return self._get("client", verify, names)
 
     def for_checks(self, verify: bool, alpn: str = "") -> ssl.SSLContext:
         """Returns a context that also verifies names. Without a CA of ours, it trusts the system's."""
-        return self._get("check", verify, (alpn,) if alpn else ())
+        return self._get("check", verify, tuple(alpn.split(",")) if alpn else ())
 
     def server(self, *, client_certificate: bool, alpn: tuple[str, ...] = ()) -> ssl.SSLContext:
         """Returns a context for accepting. `client_certificate` requires one that our CA signed."""

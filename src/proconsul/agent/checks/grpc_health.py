@@ -7,23 +7,18 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+from contextlib import aclosing
 from functools import partial
 from urllib.parse import unquote
 
-from h2 import events
-from h2.connection import H2Connection
-from h2.exceptions import H2Error
-
 from proconsul.agent.checks.network import ProbeError
+from proconsul.net.http2_client import exchange
 from proconsul.net.outbound import converse
 from proconsul.rpc.grpc import frame
-from proconsul.runtime.scheduler import checkpoint
 from proconsul.util.address import parse_host_port
 from proconsul.wire.protobuf import field
 
 RESPONSE_BYTES_MAX = 32 * 1024
-"""It is below the initial window of HTTP/2, which therefore needs no updates."""
-_CHUNK_BYTES = 1024
 _CODES = (
     "OK", "Canceled", "Unknown", "InvalidArgument", "DeadlineExceeded", "NotFound", "AlreadyExists",
     "PermissionDenied", "ResourceExhausted", "FailedPrecondition", "Aborted", "OutOfRange",
@@ -56,7 +51,7 @@ async def probe(
             response = await converse(host, port, tls, server_name, call)
     except TimeoutError:
         raise _error("DeadlineExceeded", "context deadline exceeded") from None
-    except (OSError, H2Error) as error:
+    except (OSError, ValueError) as error:
         raise _error("Unavailable", f"connection error: {error}") from error
     if (status := _STATUSES.get(response[:2], "UNKNOWN")) != "SERVING":
         raise ProbeError(f"gRPC {target} serving status: {status}")
@@ -68,31 +63,18 @@ async def _call(
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
 ) -> bytes:
-    http2 = H2Connection()
-    http2.initiate_connection()
-    http2.send_headers(1, list(headers.items()))
-    http2.send_data(1, frame(request), end_stream=True)
-    body, metadata, received = b"", dict[bytes, bytes](), 0
-    while received < RESPONSE_BYTES_MAX:
-        writer.write(http2.data_to_send())
-        if not (data := await reader.read(_CHUNK_BYTES)):
-            raise _error("Unavailable", "the connection was closed without a response")
-        received += len(data)
-        for event in http2.receive_data(data):
-            match event:
-                case events.ResponseReceived() | events.TrailersReceived():
-                    metadata.update(event.headers)
-                case events.DataReceived():
-                    body += event.data
-                case events.StreamEnded():
-                    _require_success(metadata)
-                    return body[len(frame(b"")) :]
-                case events.StreamReset():
-                    raise _error("Unavailable", "the server reset the stream")
-                case _:
-                    pass
-        await checkpoint()
-    raise _error("ResourceExhausted", f"the response is longer than {RESPONSE_BYTES_MAX} bytes")
+    fields = [(name.encode(), value.encode()) for name, value in headers.items()]
+    body, metadata = b"", dict[bytes, bytes]()
+    async with aclosing(exchange(reader, writer, fields, frame(request))) as parts:
+        async for part in parts:
+            if isinstance(part, dict):
+                metadata |= part
+            elif len(body := body + part) > RESPONSE_BYTES_MAX:
+                raise _error(
+                    "ResourceExhausted", f"the response is longer than {RESPONSE_BYTES_MAX} bytes"
+                )
+    _require_success(metadata)
+    return body[len(frame(b"")) :]
 
 
 def _require_success(metadata: dict[bytes, bytes]) -> None:

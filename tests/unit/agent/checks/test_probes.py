@@ -7,6 +7,8 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 
 from proconsul.agent.checks.network import ProbeError, http_probe, tcp_probe
+from proconsul.agent.checks.probes import CheckSpec, Probes
+from proconsul.domain.definitions import CheckType
 from proconsul.net.http.client import ClientResponse
 
 Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
@@ -103,6 +105,24 @@ def test_another_host_does_not_get_the_headers_of_a_check() -> None:
     found, requests = _probe(respond, "/old", headers={"X-Consul-Token": ["secret"]})
     assert found.status == 200
     assert [b"secret" in request for request in requests] == [True, False]
+
+
+def test_the_password_of_a_url_is_sent_but_not_shown() -> None:
+    async def guarded(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if b"Authorization: Basic dXNlcjpzZWNyZXQ=" in await reader.readuntil(b"\r\n\r\n"):
+            writer.write(b"HTTP/1.1 204 No Content\r\n\r\n")
+        writer.write_eof()
+
+    async def run(user: str) -> tuple[str, str]:
+        async with _serving(guarded) as (host, port):
+            return await Probes().probe(
+                CheckSpec("a", CheckType(http=f"http://{user}:secret@{host}:{port}"))
+            )
+
+    for user, expected in (("user", "passing"), ("other", "critical")):
+        status, output = asyncio.run(run(user))
+        assert status == expected
+        assert f"http://{user}:<hidden>@" in output
 
 
 def test_redirects_may_be_left_alone() -> None:

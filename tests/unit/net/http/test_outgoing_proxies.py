@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from proconsul.agent.checks.network import ProbeError, http_probe
-from proconsul.cli.client import ApiClient, ConnectionSettings
+from proconsul.cli.client import Client, ConnectionSettings
 from proconsul.net import trust
 from proconsul.testing.certs import CertificateFiles, TestAuthority
 from proconsul.util.gourl import parse_url, proxy_for
@@ -93,7 +93,7 @@ def check(scheme: str, files: CertificateFiles) -> int:
 
 
 def command(scheme: str, files: CertificateFiles) -> int:
-    return int(ApiClient(ConnectionSettings("a.test", scheme, ca_file=files.ca)).get("/x"))
+    return int(Client(ConnectionSettings("a.test", scheme, ca_file=files.ca)).get("/x"))
 
 
 @pytest.mark.parametrize("send", [check, command])
