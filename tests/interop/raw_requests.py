@@ -183,8 +183,8 @@ def _frame(random: Random, body: bytes) -> tuple[bytes, bytes]:
     return vary(random, CODINGS), b"".join(chunks) + end
 
 
-def send(address: str, request: RawRequest) -> int:
-    """Returns the status, or 0 without a response. A connection that stays open must still be usable."""
+def send(address: str, request: RawRequest, *, reuse: bool) -> int:
+    """Returns the status, or 0 for a reset. With `reuse`, a connection that stays open must be usable."""
     if request.version == b"HTTP/2":
         return asyncio.run(asyncio.wait_for(_send_by_http2(address, request), 60))
     data = request.encode()
@@ -197,7 +197,7 @@ def send(address: str, request: RawRequest) -> int:
                 connection.shutdown(socket.SHUT_WR)
         with http.client.HTTPResponse(connection, method=request.method.decode()) as response:
             response.begin()
-            if not (response.will_close or request.is_broken or has_no_length(request)):
+            if reuse and not response.will_close:
                 response.read()
                 connection.sendall(_PROBE)
                 assert connection.recv(99).startswith(b"HTTP/1.1 200 "), (address, request)

@@ -66,7 +66,7 @@ def _seeds(count: int) -> Iterator[int]:
 
 def _effect(agent: AgentProcess, request: RawRequest) -> tuple[int, Any]:
     """Returns the status and the stored state, and then restores the state."""
-    status = send(agent.address, request)
+    status = send(agent.address, request, reuse=agent.ours)
     rows = json.loads(agent.request("GET", "/v1/kv/?recurse")[2] or "[]")
     keys = [(row["Key"], row["Flags"], base64.b64decode(row["Value"] or "")) for row in rows]
     services = [(row["Tags"], row["Port"]) for row in agent.get("/v1/agent/services").values()]
@@ -94,6 +94,8 @@ def _compare(request: RawRequest, pair: Pair) -> str:
         "too large without a length": len(request.body) > 512 << 10 and status == 413,
         "space in a path of HTTP/2": b" " in path and status == 400,
         "semicolon, as since Go 1.17": b";" in query and pair["real"].command == THEIRS,
+        "HEAD with a body, as since Go 1.20": request.method == b"HEAD"
+        and pair["real"].command == THEIRS,
     }
     if is_refused and any(refusals.values()):
         return next(rule for rule, applies in refusals.items() if applies)
@@ -134,7 +136,9 @@ def _results(agent: AgentProcess, cases: dict[int, Case]) -> dict[int, tuple[str
     agent.put("/v1/agent/service/deregister/checked")
     for seed, case in cases.items():
         response = re.search(r": (\d{3}\b.*? ?Output: .*)", rows[str(seed)]["Output"], re.DOTALL)
-        output = " ".join(response[1].split()) if response else "no response"
+        output = " ".join(response[1].split()) if response else "error"
+        if output.startswith("301"):  # it lacks Location, which was an error before Go 1.19
+            output = "error"
         results[seed] = rows[str(seed)]["Status"], output, set(case.requests[agent.name])
     return results
 

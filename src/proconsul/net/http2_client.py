@@ -55,6 +55,8 @@ async def exchange(
                         return
                     case events.StreamReset():
                         raise ValueError("the server reset the stream")
+                    case _:
+                        pass
     except H2Error as error:  # its message may quote a token
         raise ValueError(f"HTTP/2 failed with {type(error).__name__}") from None
     raise ValueError("the headers of the response are too large")

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import ssl
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
 
 import pytest
 
@@ -43,10 +41,11 @@ def test_the_systems_authorities_are_read_only_for_https_and_on_a_thread(
 ) -> None:
     threads: list[threading.Thread] = []
 
-    def load(*_: Any) -> None:
+    def load() -> list[str]:
         threads.append(threading.current_thread())
+        return []
 
-    monkeypatch.setattr(ssl.SSLContext, "load_default_certs", load)
+    monkeypatch.setattr("proconsul.net.trust.system_authorities", load)
     monkeypatch.setattr(probe_connections, "_context", probe_connections._context.__wrapped__)
     for scheme, count in (("http", 0), ("https", 1)):
         with pytest.raises(ProbeError):
