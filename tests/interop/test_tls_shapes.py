@@ -201,6 +201,7 @@ def _differences(shape: Shape, ours: dict[str, bool], theirs: dict[str, bool]) -
     """Returns the differences that docs/divergence.md does not list."""
     has_no_dns_name = shape.names in ("address", "common name")
     is_stricter = shape.leaf in STRICTER or (has_no_dns_name and shape.issuer == "constrained")
+    is_stricter |= shape.trusted == "leaves" and shape.issuer not in ("", "bare", "permitted")
     return [
         f"{name}: ours={ours.get(name)}"
         for name in ours | theirs
