@@ -241,7 +241,7 @@ class Client:
                 if url.scheme == "https":
                     connection.set_tunnel(url.host, url.port, credentials)
                 else:
-                    headers, target = headers | credentials, str(url)
+                    headers, target = headers | credentials, url.absolute
             self._connect(connection, url.host)
             # An agent may refuse a body before it is complete. The reason is in the response.
             with suppress(BrokenPipeError, ConnectionResetError):

@@ -32,8 +32,9 @@ class Url(NamedTuple):
     authorization: str
     """The value of the Authorization header for the URL's user and password; "" without them."""
 
-    def __str__(self) -> str:
-        """Returns the URL without its credentials."""
+    @property
+    def absolute(self) -> str:
+        """The whole URL without its credentials."""
         return f"{self.scheme}://{self.authority}{self.target}"
 
 

@@ -130,6 +130,7 @@ async def http_probe(
     except (ssl.SSLError, ValueError) as error:
         problem = str(error)
     except OSError as error:
+        target = parse_url(url)
         problem = _dial_failure(host_port((target.host, target.port)), error)
     raise ProbeError(f'{method.capitalize()} "{redact_password(url)}": {problem}')
 

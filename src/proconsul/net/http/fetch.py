@@ -51,7 +51,7 @@ async def fetch(
     peer, target, tunnel = url, url.target, proxy
     if proxy is not None and tls is None:
         usual["Proxy-Authorization"] = proxy.authorization
-        peer, target, tunnel = proxy, str(url), None
+        peer, target, tunnel = proxy, url.absolute, None
     exchange = partial(
         send_request,
         method=method,

@@ -17,7 +17,7 @@ from proconsul.util.gourl import Url, is_downgrade, parse_url
 T = TypeVar("T")
 
 TIMEOUT_S = 10.0
-REDIRECTS_MAX = 9
+REDIRECTS_MAX = 10
 
 
 class RemoteApiError(ProconsulError):
@@ -71,20 +71,21 @@ async def call_json(
     try:
         async with asyncio.timeout(TIMEOUT_S):
             referrer = ""
-            for _ in range(REDIRECTS_MAX + 1):
+            for _ in range(REDIRECTS_MAX):
                 target = split_url(url, referrer=referrer)
-                shown = str(target).partition("?")[0]
+                shown = target.absolute.partition("?")[0]
                 response = await fetch(
                     method, target, fields, chunks, tls=tls, server_name=server_name
                 )
-                if not (follows and response.status in REDIRECTS and response.location):
-                    break
+                status = response.status
+                if status // 100 == 2:
+                    return msgspec.json.decode(
+                        b"{}" if status == 204 else response.body, type=result
+                    )
+                if not (follows and status in REDIRECTS and response.location):
+                    raise RemoteApiError(f"{shown}: status {status}", status, response.body)
                 referrer, url = url, redirect_target(url, response.location)
-        if response.status // 100 == 2:
-            return msgspec.json.decode(
-                b"{}" if response.status == 204 else response.body, type=result
-            )
-        raise RemoteApiError(f"{shown}: status {response.status}", response.status, response.body)
+        problem = f"stopped after {REDIRECTS_MAX} redirects"
     except TimeoutError:
         problem = f"no response within {TIMEOUT_S:g} s"
     except (OSError, ValueError, RecursionError, msgspec.DecodeError) as error:

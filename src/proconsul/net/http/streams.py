@@ -134,7 +134,7 @@ class StreamSession:
         if len(self._streams) >= self.server.limits.streams_max:
             self.driver.http2.reset_stream(event.stream_id, ErrorCodes.REFUSED_STREAM)
             return
-        stream = self._streams[event.stream_id] = _Stream(self, event.stream_id)
+        stream = self._streams[event.stream_id] = _Stream(self, event)
         self.deadline = math.inf  # each stream has its own
         try:
             head, length = translate_head(event.headers, has_body=event.stream_ended is None)
@@ -150,14 +150,14 @@ class StreamSession:
 class _Stream:
     """One stream, with the methods of `asyncio.Transport` that `HttpConnection` uses."""
 
-    def __init__(self, session: StreamSession, stream_id: int) -> None:
-        self._session, self._driver, self._id = session, session.driver, stream_id
+    def __init__(self, session: StreamSession, request: events.RequestReceived) -> None:
+        self._session, self._driver, self._id = session, session.driver, request.stream_id
         self._missing = 0
         """The bytes that a body of declared length lacks; -1 for other bodies."""
         self._last_part = b""
         """Completes the request. It is held back until END_STREAM proves that the body is whole."""
         self._unacknowledged = self._reserved = 0
-        self._response = ResponseTranslator()
+        self._response = ResponseTranslator(request.headers)
         self._sender: asyncio.Task[None] | None = None
         """Runs while a part of the response waits for the client."""
         self._is_reading, self._is_closed = True, False
@@ -174,7 +174,7 @@ class _Stream:
     # -- the request
 
     def begin_request(self, head: bytes, length: int) -> None:
-        self._missing, self._response.has_body = length, not head.startswith(b"HEAD ")
+        self._missing = length
         self._last_part = b"0\r\n\r\n" if length < 0 else b""
         self._deliver(head)
 

@@ -50,9 +50,8 @@ def translate_head(fields: Iterable[tuple[bytes, bytes]], *, has_body: bool) -> 
 class ResponseTranslator:
     """Takes apart what `Outgoing` writes for one request. That never splits a head or a chunk."""
 
-    def __init__(self) -> None:
-        self.has_body = True
-        """False for the response to HEAD."""
+    def __init__(self, request: Iterable[tuple[bytes, bytes]]) -> None:
+        self._has_body = (b":method", b"HEAD") not in request
         self.is_complete = False
         self._missing: int | None = None
         """The bytes that the body lacks; -1 if it is chunked, and None before the final head."""
@@ -69,7 +68,8 @@ class ResponseTranslator:
             self._missing = -1 if data else 0
         if self._missing is not None and self._missing > 0:
             self._missing -= len(data)
-        self._body.append(data)
+        if self._has_body:
+            self._body.append(data)
         self.is_complete = self._missing == 0
         return fields
 
@@ -86,5 +86,5 @@ class ResponseTranslator:
             if (name := name.lower()) not in _HOP_BY_HOP:
                 fields.append((name, value.strip()))
         if status != b"100":
-            self._missing = int(dict(fields).get(b"content-length", -1)) if self.has_body else 0
+            self._missing = int(dict(fields).get(b"content-length", -1)) if self._has_body else 0
         return [(b":status", status), *fields]

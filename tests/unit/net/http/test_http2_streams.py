@@ -145,6 +145,8 @@ def test_interim_streamed_and_bodiless_responses_are_translated(serve: Serve) ->
         assert (streamed.body, streamed.is_complete) == (b"onetwo", True)
         head = await client.reply(client.begin(b"HEAD", b"/a"))
         assert (head.headers[b"content-length"], head.body, head.is_complete) == (b"3", b"", True)
+        refused = await client.reply(client.begin(b"HEAD", b"/a b"))
+        assert (refused.status, refused.body) == (400, b"")
         stream = client.begin(b"PUT", b"/a", [(b"expect", b"100-continue")], end=False)
         await client.read_until(lambda: client.replies[stream].status == 100)
         await client.send(stream, b"b")
