@@ -5,12 +5,18 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+import jwt
 import pytest
 from acl_support import MASTER, call, call_json
 from agent_support import until
+from authority_support import Datacenter, run
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from login_support import secure_client
 from mesh_ca_support import accepted
 from vault_support import Vault
+
+from proconsul.domain.vault_config import parse_vault
+from proconsul.pki.mesh_keys import generate
 
 pytestmark = pytest.mark.peer
 
@@ -43,7 +49,7 @@ def test_the_root_moves_to_vault_and_back(tmp_path: Path) -> None:
             ({"ca_file": ""}, "certificate verify failed"),
             ({"ca_file": "", "ca_path": str(tmp_path / "none")}, "cannot load CAFile, CAPath"),
             ({"cert_file": vault.files.ca, "key_file": vault.files.key}, "cannot load CAFile"),
-            ({"auth_method": unreadable}, "cannot read the credentials of AppRole"),
+            ({"auth_method": unreadable}, "cannot read the credentials of the auth method"),
             ({"intermediate_pki_path": "other"}, "permission denied"),
             ({"auth_method": stealing}, "may not be read"),
             ({"auth_method": {"type": "aws"}}, '"aws" is not supported'),
@@ -54,6 +60,8 @@ def test_the_root_moves_to_vault_and_back(tmp_path: Path) -> None:
             )
         rotate("vault", config)
         assert root().strip() == vault.call("root/cert/ca")["data"]["certificate"].strip()
+        rekeyed = {"Provider": "vault", "Config": config | {"PrivateKeyBits": 384}}  # Consul #10331
+        assert "without changing RootPKIPath" in call(agent, "PUT", CONFIG, rekeyed)[2]
         with vault.sealed():
             assert "Vault is sealed" in call(agent, "GET", f"{LEAF}late")[2]
         vault.call("sys/leases/revoke-prefix/auth/root-dc1", sync=True)
@@ -81,3 +89,30 @@ def test_a_standby_redirects_to_the_active_node(tmp_path: Path) -> None:
             call_json(agent, "PUT", CONFIG, {"Provider": "vault", "Config": config})
             root = active.call("root/cert/ca")["data"]["certificate"]
             assert accepted(call_json(agent, "GET", f"{LEAF}web"), root)
+
+
+def test_the_leader_logs_in_by_password_certificate_or_jwt(tmp_path: Path) -> None:
+    """Consul #11573, #16262, #16266. The login of Kubernetes has the same fields as that of a JWT."""
+    key, file = generate(), tmp_path / "jwt"
+    file.write_text(jwt.encode({"sub": "s1", "nbf": 1, "exp": 2**32}, key, "ES256") + "\n")
+    public = key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
+    with Vault(tmp_path / "vault").running() as vault:
+        for kind in ("userpass", "cert", "jwt"):
+            vault.call(f"sys/auth/{kind}", type=kind)
+        vault.call("auth/userpass/users/mesh", password="p")
+        vault.call("auth/cert/certs/mesh", certificate=Path(vault.files.ca).read_text())
+        vault.call("auth/jwt/config", jwt_validation_pubkeys=[public], jwt_supported_algs=["ES256"])
+        vault.call("auth/jwt/role/r", role_type="jwt", user_claim="sub", bound_subject="s1")
+        config = vault.ca_config("root", "dc1")
+        config |= {"token": "", "cert_file": vault.files.certificate, "key_file": vault.files.key}
+
+        async def log_in(kind: str, mount: str = "", **params: str) -> None:
+            own = config | {"auth_method": {"type": kind, "mount_path": mount, "params": params}}
+            assert (
+                await Datacenter(**own).ca.vault_keys.client(parse_vault(own).access).renew_token()
+            )
+
+        run(log_in("userpass", username="mesh", password="p"))
+        run(log_in("cert"))
+        run(log_in("jwt", role="r", path=str(file)))
+        run(log_in("kubernetes", "jwt", role="r", token_path=str(file)))

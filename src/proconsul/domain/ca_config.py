@@ -61,6 +61,11 @@ class AuthorityConfig(Section, frozen=True):
     skip_validate: bool = False
     disable_cross_signing: bool = False
 
+    @property
+    def key_type(self) -> tuple[str, int]:
+        """The type and the bits of the keys that the authority creates."""
+        return self.private_key_type, self.private_key_bits
+
 
 def parse(raw: Mapping[str, Any] | None) -> AuthorityConfig:
     """Parses and checks the settings in `raw`. Raises `CaConfigError` with Consul's text."""

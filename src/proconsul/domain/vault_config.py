@@ -6,23 +6,42 @@ import re
 from collections.abc import Mapping
 from typing import Any, ClassVar
 
+from msgspec import field
+
 from proconsul.domain.ca_config import CaConfigError, as_flag, as_text
 from proconsul.util.section import Section
 
 VAULT = "vault"
-_APPROLE_PARAMS = ("role_id", "secret_id", "role_id_file_path", "secret_id_file_path")
+_AUTH_METHODS: dict[str, tuple[tuple[str, ...], tuple[str, ...]]] = {
+    "approle": (("role_id", "role_id_file_path"), ("secret_id", "secret_id_file_path")),
+    "cert": ((), ("name",)),
+    "github": (("token",), ()),
+    "jwt": (("jwt", "path"), ("role",)),
+    "kubernetes": (("role",), ("jwt", "token_path")),
+    **dict.fromkeys(("ldap", "okta", "radius", "userpass"), (("username",), ("password",))),
+}
+"""For each type, the `Params` of which it needs one, and its other `Params`."""
+FILE_PARAMS = {
+    "role_id_file_path": "role_id",
+    "secret_id_file_path": "secret_id",
+    "path": "jwt",
+    "token_path": "jwt",
+}
+"""The `Params` that name a file, and the field of the login that gets its content."""
+_SERVICE_ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount/token"
 
 
 class VaultAccess(Section, frozen=True):
-    """How to reach Vault and log in. It has either a `token` or an `approle_path`."""
+    """How to reach Vault and log in. It has either a `token` or an `auth_path`."""
 
-    hidden: ClassVar = frozenset(["token", "approle_params"])
+    hidden: ClassVar = frozenset(["token", "auth_params"])
 
     address: str
     namespace: str
     token: str
-    approle_path: str
-    approle_params: tuple[tuple[str, str], ...]
+    # Stored references to keys have the names from when AppRole was the only method.
+    auth_path: str = field(name="approle_path")
+    auth_params: tuple[tuple[str, str], ...] = field(name="approle_params")
     ca_file: str
     ca_path: str
     cert_file: str
@@ -68,14 +87,24 @@ def parse_vault(raw: Mapping[str, Any] | None, *, needs_root: bool = False) -> V
     return VaultConfig(access=access, root=root, intermediate=intermediate)
 
 
-def approle_params(raw: Mapping[str, Any]) -> dict[str, str]:
+def auth_params(raw: Mapping[str, Any]) -> dict[str, str]:
     """Returns the `Params` of the `AuthMethod` in the settings. Raises `CaConfigError`."""
-    method = _fields("AuthMethod", _fields("Config", raw).get("authmethod"))
-    params = _fields("Params", method.get("params"))
-    found = {name: as_text(name, params.pop(_folded(name), None)) for name in _APPROLE_PARAMS}
+    if not (method := _fields("AuthMethod", _fields("Config", raw).get("authmethod"))):
+        return {}
+    if (kind := _text(method, "Type")) not in _AUTH_METHODS:
+        raise CaConfigError(
+            f'auth method "{kind}" is not supported: use a Token, or one of {", ".join(_AUTH_METHODS)}'
+        )
+    (needed, others), params = _AUTH_METHODS[kind], _fields("Params", method.get("params"))
+    given = {name: as_text(name, params.pop(_folded(name), None)) for name in needed + others}
     if any(params.values()):
-        raise CaConfigError(f"AuthMethod.Params may contain only {', '.join(_APPROLE_PARAMS)}")
-    return {name: value for name, value in found.items() if value}
+        raise CaConfigError(f"AuthMethod.Params may contain only {', '.join(given)}")
+    found = {name: value for name, value in given.items() if value}
+    if needed and found.keys().isdisjoint(needed):
+        raise CaConfigError(f"AuthMethod.Params needs {' or '.join(needed)}")
+    if kind == "kubernetes" and "jwt" not in found:
+        found.setdefault("token_path", _SERVICE_ACCOUNT)
+    return found
 
 
 def _access(fields: Mapping[str, Any]) -> VaultAccess:
@@ -88,11 +117,7 @@ def _access(fields: Mapping[str, Any]) -> VaultAccess:
         )
     if not re.fullmatch(r"[!-~]*", token):
         raise CaConfigError("Token must consist of printable ASCII characters")
-    if method and (kind := _text(method, "Type")) != "approle":
-        raise CaConfigError(f'auth method "{kind}" is not supported: use "approle" or a Token')
-    params = approle_params(fields)
-    if method and not params.keys() & {"role_id", "role_id_file_path"}:
-        raise CaConfigError("AuthMethod.Params needs role_id or role_id_file_path")
+    params = auth_params(fields)
     address = _text(fields, "Address").rstrip("/")
     if not re.fullmatch(r"https?://[^\s@?#]+", address):
         raise CaConfigError("Address must be Vault's URL, such as https://vault.example.com:8200")
@@ -102,8 +127,8 @@ def _access(fields: Mapping[str, Any]) -> VaultAccess:
         address=address,
         namespace=_path(fields, "Namespace"),
         token=token,
-        approle_path=(_path(method, "MountPath") or "approle") if method else "",
-        approle_params=tuple(params.items()),
+        auth_path=_path(method, "MountPath") or _text(method, "Type"),
+        auth_params=tuple(params.items()),
         ca_file=_text(fields, "CAFile"),
         ca_path=_text(fields, "CAPath"),
         cert_file=_text(fields, "CertFile"),

@@ -51,6 +51,7 @@ class Subject:
     """The owner of a leaf certificate. Names in the signing request are ignored."""
 
     common_name: str
+    """Only for the request: Consul 1.8 needs it. Leaves have an empty subject."""
     uri: str
     dns_names: tuple[str, ...] = ()
     addresses: tuple[IPv4Address | IPv6Address, ...] = ()
@@ -155,7 +156,7 @@ def sign_leaf(
     _, public = load_request(request_pem)
     issuer = load_certificate(authority.certificate_pem)
     builder = (
-        _builder_for_issuer(common_name(subject.common_name), public, issuer, serial, now, valid)
+        _builder_for_issuer(x509.Name([]), public, issuer, serial, now, valid)
         .add_extension(key_usage(is_ca=False, is_mesh_leaf=True), critical=True)
         .add_extension(
             x509.ExtendedKeyUsage(
@@ -164,7 +165,7 @@ def sign_leaf(
             critical=False,
         )
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(subject.names(), critical=False)
+        .add_extension(subject.names(), critical=True)  # RFC 5280, 4.2.1.6
     )
     return pem_of(builder.sign(load_key(authority.key_pem), hashes.SHA256()))
 

@@ -14,6 +14,7 @@ from proconsul.pki.certificates import (
     authorities_of,
     load_certificate,
     subject_key_id,
+    uris_of,
 )
 
 NAME_CHARS_MAX = 80
@@ -30,7 +31,7 @@ def describe_certificates(pem: str, kind: str) -> list[HeldCertificate]:
                 HeldCertificate(
                     id=short_id(certificate.fingerprint(hashes.SHA256()).hex()),
                     kind=AGENT_CA if found else kind,
-                    name=_name(certificate.subject),
+                    name=_name(certificate.subject) or _identity(certificate),
                     begins_s=int(certificate.not_valid_before_utc.timestamp()),
                     ends_s=int(certificate.not_valid_after_utc.timestamp()),
                     serial=f"{certificate.serial_number:x}",
@@ -45,3 +46,8 @@ def describe_certificates(pem: str, kind: str) -> list[HeldCertificate]:
 def _name(name: x509.Name) -> str:
     common = name.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
     return (str(common[0].value) if common else name.rfc4514_string())[:NAME_CHARS_MAX]
+
+
+def _identity(leaf: x509.Certificate) -> str:
+    """Returns the agent or service in the SPIFFE ID. Leaves of the mesh have no subject."""
+    return next(iter(uris_of(leaf)), "").rpartition("/")[2][:NAME_CHARS_MAX]

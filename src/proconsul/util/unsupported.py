@@ -26,7 +26,7 @@ DATAPLANE = (
 )
 LOGINS = "Logins with AWS or in a browser are not supported: use an auth method of the type jwt"
 CA_PROVIDER = (
-    "This CA is not supported: change to the built-in one, or to Vault with a token or AppRole"
+    "This CA is not supported: change to the built-in one, or to Vault with a supported login"
 )
 TOKEN_NAMES = "Names of tokens are not supported: use their Description"
 TEMPLATES = "Expressions in query templates are not supported: use variables and Template.Regexp"

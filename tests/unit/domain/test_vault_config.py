@@ -26,7 +26,7 @@ def test_blocks_of_hcl_and_strings_from_consul_are_understood() -> None:
     method = [{"type": b"approle", "params": [{"role_id": b"r", "secret_id": SECRET}]}]
     config = parse_vault(VALID | {"Token": "", "auth_method": method, "namespace": "team"})
     assert config.access.address == "https://vault.example.com:8200"
-    assert config.access.approle_params == (("role_id", "r"), ("secret_id", SECRET))
+    assert config.access.auth_params == (("role_id", "r"), ("secret_id", SECRET))
     assert config.root == Mount(path="connect-root", namespace="team")
     assert SECRET not in repr(config)
 

@@ -62,7 +62,8 @@ SET = Command(
 Usage: proconsul connect ca set-config [options]
 
   Changes the configuration of the certificate authority that signs the certificates
-  of services. A new PrivateKey, with or without a RootCert, rotates the root.
+  of services. A new PrivateKey, RootCert, PrivateKeyType or PrivateKeyBits rotates
+  the root.
 
       $ proconsul connect ca set-config -config-file ca.json""",
     run=_set,
@@ -70,7 +71,7 @@ Usage: proconsul connect ca set-config [options]
         string_flag("config-file", "The path to the config file to use."),
         bool_flag(
             "force-without-cross-signing",
-            "Rotate even if the old root cannot sign the new one. Calls may fail meanwhile.",
+            "Rotate without having the old root sign the new one. Calls may fail meanwhile.",
         ),
         *API_FLAGS,
     ),

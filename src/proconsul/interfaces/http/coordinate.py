@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from proconsul.agent.cache_types import CA_ROOTS
 from proconsul.domain.connect import CARoot, IndexedCARoots
 from proconsul.domain.coordinate import CoordinateUpdateRequest, IndexedCoordinates
+from proconsul.domain.errors import DomainError
 from proconsul.domain.json_view import json_view
 from proconsul.domain.options import DCSpecificRequest, NodeSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
@@ -93,7 +94,7 @@ def ca_roots(api: HttpApi, req: ApiRequest) -> HandlerResult:
         raise bad_request("Bad request: The 'pem' query parameter must be a boolean value")
 
     def render(out: IndexedCARoots) -> Response:
-        if not pem:
+        if not pem or not out.trust_domain:
             return _roots(api, req, out)
         chain = "".join(
             text
@@ -117,6 +118,8 @@ def agent_ca_roots(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 
 def _roots(api: HttpApi, req: ApiRequest, out: IndexedCARoots) -> Response:
+    if not out.trust_domain:
+        raise DomainError("CA has not finished initializing")
     roots = Rows(out.roots or (), _root)
     tree = {"ActiveRootID": out.active_root_id, "TrustDomain": out.trust_domain, "Roots": roots}
     return api.json(req, tree, api.meta(out), cache=True)

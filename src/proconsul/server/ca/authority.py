@@ -123,7 +123,7 @@ class CertificateAuthority:
     async def initialize_primary(self) -> None:
         """Makes sure that there are settings with a cluster ID, and an active root with its key.
 
-        Raises `ProconsulError`. Then this server should not lead.
+        Raises `ProconsulError`.
         """
         async with self.changing:
             config = self.config
@@ -220,7 +220,7 @@ class CertificateAuthority:
                 log.error("error pruning CA roots: %s", error)
 
     async def prune(self) -> None:
-        """Removes roots that were replaced so long ago that no valid leaf certificate needs them."""
+        """Removes roots that were replaced so long ago that no valid leaf needs them, and expired chains."""
         async with self.changing:
             config = self.config
             if config is None:
@@ -229,13 +229,27 @@ class CertificateAuthority:
             roots, now = self.context.store.connect.roots().value, self.context.unix_ns()
             in_use = signer.root_in(roots) if (signer := self.signer()) else None
             kept = [root for root in roots if root is in_use or not _outlived(root, now - limit)]
-            if len(kept) == len(roots):
-                return
             for root in roots:
                 if root not in kept:
                     log.info("pruning old unused root CA: id=%s", root.id)
-            await self.set_roots(kept)
+            own = signer.intermediate_cert if signer else ""
+            if (rows := [_without_expired(root, own, now) for root in kept]) != roots:
+                await self.set_roots(rows)
 
 
 def _outlived(root: ca.CARoot, before_ns: int) -> bool:
     return not root.active and 0 < root.rotated_out_ns < before_ns
+
+
+def _without_expired(root: ca.CARoot, signing_pem: str, now_ns: int) -> ca.CARoot:
+    """Returns the row without expired intermediates, which every leaf's chain would carry along."""
+    if not root.intermediate_certs:
+        return root
+    from proconsul.pki.certificates import facts_of, utc
+
+    valid = [
+        pem
+        for pem in root.intermediate_certs
+        if pem.strip() == signing_pem.strip() or facts_of(pem).not_after > utc(now_ns)
+    ]
+    return replace(root, intermediate_certs=valid or None)

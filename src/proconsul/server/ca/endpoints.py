@@ -23,6 +23,7 @@ from proconsul.server.acl.filtering import require
 from proconsul.server.ca.authority import CertificateAuthority
 from proconsul.server.ca.handover import hand_over_forever
 from proconsul.server.ca.primary import sign_with_root
+from proconsul.server.ca.provider import CaError
 from proconsul.server.ca.secondary import SecondaryCa
 from proconsul.server.ca.signing import LeafSigner
 from proconsul.server.ca.trust import trust_mesh_roots
@@ -30,6 +31,7 @@ from proconsul.server.ca.vault_upkeep import maintain_keys, renew_tokens, repeat
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, read
 from proconsul.server.subsystem import Subsystem, Work
+from proconsul.util.errors import ProconsulError
 
 log = logging.getLogger("proconsul.connect.ca")
 
@@ -59,7 +61,7 @@ class ConnectCa:
             roots, config = found
             active = next((r.id for r in roots if r.active), "")
             domain = trust_domain(config.cluster_id) if config is not None else ""
-            public = [replace(r, signing_key="", signing_cert="") for r in roots]
+            public = [_public(root) for root in roots]
             return {"active_root_id": active, "trust_domain": domain, "roots": public}
 
         return await read(
@@ -103,6 +105,31 @@ class ConnectCa:
         signed = await self._authority.provider().sign_intermediate(request.csr)
         log.info("signed the intermediate CA certificate of another datacenter")
         return signed
+
+
+def _public(root: ca.CARoot) -> ca.CARoot:
+    """Clients join these texts into bundles, so each must end with a newline."""
+    first, *others = (
+        pem.removesuffix("\n") + "\n" for pem in (root.root_cert, *(root.intermediate_certs or ()))
+    )
+    chain = others or root.intermediate_certs
+    return replace(root, root_cert=first, intermediate_certs=chain, signing_key="", signing_cert="")
+
+
+async def _initialize(authority: CertificateAuthority) -> None:
+    """Every server would fail alike with a wrong key, and only a leader can accept a correction."""
+    try:
+        await authority.initialize_primary()
+    except ProconsulError as error:
+        from proconsul.pki.certificates import CertificateError
+
+        if not isinstance(error, CaError | CertificateError):
+            raise
+        log.error(
+            "Failed to initialize Connect CA: %s. It signs nothing until `connect ca set-config` "
+            "gives it a valid key",
+            error,
+        )
 
 
 def trust_domain(cluster_id: str) -> str:
@@ -164,7 +191,7 @@ def certificate_authority(context: ServerContext, tls: TlsContexts | None) -> Su
 
     async def prepare() -> None:
         if authority.is_primary:
-            await authority.initialize_primary()
+            await _initialize(authority)
 
     loops: dict[str, Work] = {}
     if (context.config.auto_encrypt or context.config.auto_config) and tls is not None:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Self
 
 from msgspec import Struct
 from msgspec.structs import replace
+from typing_extensions import override
 
 from proconsul.domain import connect as ca
 from proconsul.domain.ca_config import AuthorityConfig
@@ -56,10 +57,28 @@ class CaProvider(Struct, frozen=True):
 
     @property
     def id(self) -> str:
-        """The ID under which servers of Consul expect the state for these settings."""
-        given = f"{self.config.private_key},{self.config.root_cert}"
-        what = f"{given},{str(self.is_primary).lower()}"
+        """The ID of the state for these settings. Every version of Consul finds it."""
+        connect = self.context.store.connect
+        typed, root = connect.provider_state(self._typed_id), connect.active_root().value
+        is_in_use = self.is_primary and typed and root and typed.root_in([root])
+        return self._typed_id if is_in_use else self._state_id()
+
+    @property
+    def _typed_id(self) -> str:
+        """Consul's ID since 1.11. We use it only from a change of the key's type to `adopt_old_state`."""
+        return self._state_id(self.config.private_key_type, str(self.config.private_key_bits))
+
+    def _state_id(self, *key_type: str) -> str:
+        config, role = self.config, str(self.is_primary).lower()
+        what = ",".join((config.private_key, config.root_cert, *key_type, role))
         return hashlib.sha256(what.encode()).digest().hex(":")
+
+    def has_other_key_type(self) -> bool:
+        """Returns True if the signing key is not of the type and size that the settings name."""
+        from proconsul.pki.certificates import facts_of
+
+        facts = facts_of(self.signing_pem)
+        return (facts.key_type, facts.key_bits) != self.config.key_type
 
     @property
     def state(self) -> ca.CAConsulProviderState | None:
@@ -120,6 +139,9 @@ class CaProvider(Struct, frozen=True):
             await self.save(replace(self.state, id=replace(self, is_primary=False).id))
             await self.forget()
         if self.state is not None:
+            if self.id == self._typed_id:  # Consul 1.8 does not look there
+                await self.save(replace(self.state, id=self._state_id()))
+                await self.delete_state(self._typed_id)
             return
         connect = self.context.store.connect
         old = connect.provider_state(f"{self.config.private_key},{self.config.root_cert}")
@@ -268,6 +290,15 @@ class CaProvider(Struct, frozen=True):
         from proconsul.pki.certificates import utc
 
         return utc(self.context.unix_ns())
+
+
+class RekeyedProvider(CaProvider, frozen=True):
+    """Creates a root with another type of key beside the active one, whose state has the usual ID."""
+
+    @property
+    @override
+    def id(self) -> str:
+        return self._typed_id
 
 
 def cross_signed(root: ca.CARoot) -> list[str]:

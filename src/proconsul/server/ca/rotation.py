@@ -6,13 +6,13 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING
 
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from proconsul.domain import ca_config
 from proconsul.domain import connect as ca
 from proconsul.domain.vault_config import VAULT, parse_vault
 from proconsul.runtime.workers import load
-from proconsul.server.ca.provider import NO_PROVIDER, PROVIDER, CaError, CaProvider
+from proconsul.server.ca.provider import NO_PROVIDER, PROVIDER, CaError, CaProvider, RekeyedProvider
 from proconsul.state.errors import StateError
 from proconsul.util.errors import ProconsulError
 
@@ -50,11 +50,17 @@ async def reconfigure(authority: CertificateAuthority, given: ca.CAConfiguration
             parse_vault(config.config, needs_root=authority.is_primary)
             if old.provider != VAULT and authority.context.has_consul_servers():
                 raise CaError("a server of Consul cannot use our keys in Vault: replace it first")
+            _refuse_new_key_type(authority, config)
         new = await authority.provider(config).prepared()
     except ProconsulError as error:
         raise CaError(f"error configuring provider: {error}") from error
     if authority.is_primary:
-        await _change(authority, config, new, old)
+        await load("proconsul.pki.ca")
+        if _needs_new_key(authority.provider(old), new) and config.provider == PROVIDER:
+            await _change(authority, config, RekeyedProvider(*astuple(new)), old)
+            await new.adopt_old_state(authority.active_root())
+        else:
+            await _change(authority, config, new, old)
         return
     # a secondary does not use this key, but a primary restored from this state will
     if settings.private_key:
@@ -72,13 +78,35 @@ def _test_state(given: ca.CAConfiguration) -> dict[str, str]:
     return {key: value for key, value in state.items() if isinstance(value, str)}
 
 
+def _needs_new_key(before: CaProvider, new: CaProvider) -> bool:
+    if new.config.private_key or new.config.key_type == before.config.key_type:
+        return False
+    return bool(new.signing_pem) and new.has_other_key_type()
+
+
+def _refuse_new_key_type(authority: CertificateAuthority, config: ca.CAConfiguration) -> None:
+    """Raises `CaError` if the type of key changes, but the root in Vault would stay as it is."""
+    before, vault = authority.vault_provider(), parse_vault(config.config)
+    if before is None or not before.is_primary or not before.root:
+        return
+    root, wanted = authority.active_root(), ca_config.parse(config.config).key_type
+    is_same_mount = (vault.access.address, vault.root) == (
+        before.vault.access.address,
+        before.vault.root,
+    )
+    if is_same_mount and wanted not in (
+        before.config.key_type,
+        (root.private_key_type, root.private_key_bits),
+    ):
+        raise CaError("cannot update PrivateKeyType or PrivateKeyBits without changing RootPKIPath")
+
+
 async def _change(
     authority: CertificateAuthority,
     config: ca.CAConfiguration,
     new: CaProvider,
     old: ca.CAConfiguration,
 ) -> None:
-    await load("proconsul.pki.ca")
     from proconsul.pki.certificates import CertificateError
 
     connect, is_new = authority.context.store.connect, new.state is None
@@ -94,7 +122,7 @@ async def _change(
         active = connect.active_root().value
         if active is not None and root.id != active.id:
             await _rotate(authority, config, root, old)
-        elif uses_vault:
+        elif uses_vault or active is None:
             await authority.activate(new, replace(config, modify_index=old.modify_index))
         else:
             await authority.set_config(config)
@@ -133,27 +161,23 @@ async def _cross_sign(
     """Returns the new root, signed by the active one; empty if the rotation may do without."""
     from proconsul.pki.certificates import facts_of
 
-    before, problem = authority.provider(old), NO_CROSS_SIGNING
+    before = authority.provider(old)
     if facts_of(authority.active_root().root_cert).not_after <= before.now():
         return ""  # an expired root cannot sign, and nobody trusts it any more
     if before.state is None and authority.previous_signer():
         return ""  # a new primary that never had the active root's key
-    if not before.config.disable_cross_signing:
-        try:
-            return await before.cross_sign(root.root_cert)
-        except CaError as error:
-            if old.provider != VAULT:
-                raise
-            problem = (
-                f"error having Vault cross-sign cert: {error}. Or set ForceWithoutCrossSigning"
-            )
-    if not is_forced:
-        raise CaError(problem)
-    log.warning(
-        "current CA doesn't support cross signing but CA reconfiguration forced anyway "
-        "with ForceWithoutCrossSigning"
-    )
-    return ""
+    if is_forced:
+        log.warning("ForceWithoutCrossSigning set, CA reconfiguration skipping cross-signing")
+        return ""
+    if before.config.disable_cross_signing:
+        raise CaError(NO_CROSS_SIGNING)
+    try:
+        return await before.cross_sign(root.root_cert)
+    except CaError as error:
+        signer = "Vault" if old.provider == VAULT else "the old root"
+        raise CaError(
+            f"error having {signer} cross-sign cert: {error}. Or set ForceWithoutCrossSigning"
+        ) from error
 
 
 def _refuse_surplus(roots: list[ca.CARoot]) -> None:

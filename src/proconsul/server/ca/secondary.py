@@ -174,6 +174,8 @@ class SecondaryCa:
             return True
         if provider.root_pem.strip() != active.root_cert.strip():
             return True
+        if not provider.config.skip_validate and provider.has_other_key_type():
+            return True
         return own not in {pem.strip() for pem in known.intermediate_certs or ()}
 
     async def _sign(self, request: str) -> str:

@@ -6,19 +6,21 @@ import asyncio
 import ssl
 from collections.abc import Collection
 from pathlib import Path
+from urllib.parse import quote
 
 import msgspec
 from msgspec import Struct, field
 
 from proconsul.domain.base import prepared
-from proconsul.domain.vault_config import Mount, VaultAccess
+from proconsul.domain.vault_config import FILE_PARAMS, Mount, VaultAccess
 from proconsul.net import trust
 from proconsul.net.http.json_client import RemoteApiError, call_json
 from proconsul.server.ca.provider import CaError
 from proconsul.util.errors import ConfigError
 
 SECRET_FOLDERS = ("/run/secrets/vault", "/var/run/secrets/vault")
-_CREDENTIAL_CHARS_MAX = 4096
+_CREDENTIAL_CHARS_MAX = 16 * 1024
+_SECRET_FIELDS = ("secret_id", "jwt", "password", "token")
 
 
 class VaultError(CaError):
@@ -70,7 +72,7 @@ class VaultClient:
         try:
             return (await self._send(token, *request)).data or VaultData()
         except VaultError as error:
-            if error.status != 403 or not self._access.approle_path:
+            if error.status != 403 or not self._access.auth_path:
                 raise
         return (await self._send(await self._replace_token(token), *request)).data or VaultData()
 
@@ -87,8 +89,10 @@ class VaultClient:
         async with self._logging_in:
             # A valid token lacks a permission. A login would only use up the secret ID.
             if self._token == refused and not (refused and await self._is_valid(refused)):
-                path = f"auth/{self._access.approle_path}/login"
+                path = f"auth/{self._access.auth_path}/login"
                 credentials = await asyncio.to_thread(self._credentials)
+                if user := credentials.pop("username", ""):
+                    path += f"/{quote(user, safe='@')}"
                 response = await self._send("", self._access.namespace, path, credentials)
                 self._token = (response.auth or _Auth()).client_token
             return self._token
@@ -104,8 +108,8 @@ class VaultClient:
 
     def _credentials(self) -> dict[str, str]:
         return {
-            name.removesuffix("_file_path"): self._read(value) if name.endswith("_path") else value
-            for name, value in self._access.approle_params
+            FILE_PARAMS.get(name, name): self._read(value) if name in FILE_PARAMS else value
+            for name, value in self._access.auth_params
         }
 
     def _read(self, name: str) -> str:
@@ -121,7 +125,7 @@ class VaultClient:
             with path.open(encoding="utf-8", errors="replace") as file:
                 return file.read(_CREDENTIAL_CHARS_MAX).strip()
         except (OSError, ValueError) as error:
-            raise VaultError(f"cannot read the credentials of AppRole: {error}") from None
+            raise VaultError(f"cannot read the credentials of the auth method: {error}") from None
 
     async def _send(
         self, token: str, namespace: str, path: str, body: object = None, method: str = ""
@@ -144,8 +148,8 @@ class VaultClient:
             if not error.status:
                 self._tls = None  # the files may have been replaced
             reason = _reason(error.body)
-            sent = body.get("secret_id") if isinstance(body, dict) else None
-            for secret in filter(None, (token, sent)):
+            sent = map(body.get, _SECRET_FIELDS) if isinstance(body, dict) else ()
+            for secret in filter(None, (token, *sent)):
                 reason = reason.replace(secret, "<hidden>")
             raise VaultError(f"{error} {reason[:300]}".strip(), error.status) from None
 

@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from proconsul.domain import connect as ca
 from proconsul.domain.base import prepared
-from proconsul.domain.vault_config import VAULT, Mount, VaultAccess, approle_params, parse_vault
+from proconsul.domain.vault_config import VAULT, Mount, VaultAccess, auth_params, parse_vault
 from proconsul.runtime.workers import compute
 from proconsul.server.ca.vault_client import VaultClient, VaultError
 
@@ -67,7 +67,7 @@ class VaultKeys:
 
     def client(self, access: VaultAccess) -> VaultClient:
         """Returns the client for these settings. Recently used ones keep their logins."""
-        own_files = approle_params(self._context.config.ca_config).values()
+        own_files = auth_params(self._context.config.ca_config).values()
         known = self._clients.pop(access, None)
         self._clients[access] = known or VaultClient(access, own_files)
         if len(self._clients) > CLIENTS_MAX:
@@ -102,8 +102,6 @@ class VaultKeys:
         key = VaultKey.decode(state.private_key)
         body = {
             "csr": request_pem,
-            "common_name": subject.common_name,
-            "exclude_cn_from_sans": True,
             "uri_sans": [subject.uri],
             "alt_names": ",".join(subject.dns_names),
             "ip_sans": [str(address) for address in subject.addresses],

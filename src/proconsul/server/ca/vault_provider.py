@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from contextlib import suppress
+import logging
 from typing import Self
 
 from msgspec.structs import replace
@@ -20,6 +20,8 @@ from proconsul.runtime.workers import load
 from proconsul.server.ca.provider import NOT_INITIALIZED, CaError, CaProvider, Sign
 from proconsul.server.ca.vault_client import VaultData, VaultError
 from proconsul.server.ca.vault_keys import ROLE, ROLE_SETTINGS, VaultKey
+
+log = logging.getLogger("proconsul.connect.ca")
 
 
 class VaultProvider(CaProvider, frozen=True):
@@ -147,8 +149,10 @@ class VaultProvider(CaProvider, frozen=True):
     async def _prepare_intermediate_mount(self) -> None:
         mount, ttl = self.vault.intermediate, f"{self.config.intermediate_ttl_ns // 10**9}s"
         await self._write_mounted(mount, ttl, f"roles/{ROLE}", ROLE_SETTINGS)
-        with suppress(VaultError):  # Vault's operators may manage the mount themselves
+        try:
             await self._call(_mounts(mount), f"{mount.path}/tune", {"max_lease_ttl": ttl})
+        except VaultError as error:  # Vault's operators may manage the mount themselves
+            log.warning("could not set max_lease_ttl of %s to %s: %s", mount.path, ttl, error)
 
     # -- requests --------------------------------------------------------------------------
 

@@ -97,8 +97,7 @@ def test_leaves_verify(settings: dict[str, Any]) -> None:
         uri = f"spiffe://{CLUSTER}.consul/ns/default/dc/dc1/svc/web"
         assert (leaf.service, leaf.service_uri, leaf.agent) == ("web", uri, "")
         certificate = load_certificate(leaf.cert_pem)
-        common_name = certificate.subject.rfc4514_string()
-        assert common_name == "CN=web.svc.default.11111111.consul"
+        assert not certificate.subject  # Consul #10424
         basic = certificate.extensions.get_extension_for_class(x509.BasicConstraints).value
         assert not basic.ca
         assert facts_of(leaf.cert_pem).authority_key_id == primary.ca.active_root().signing_key_id
@@ -278,7 +277,7 @@ def test_settings_without_a_new_key_keep_the_root() -> None:
     async def test() -> None:
         primary = await made_primary()
         root = primary.ca.active_root().id
-        await primary.rotate(LeafCertTTL="24h", PrivateKeyBits=384)
+        await primary.rotate(LeafCertTTL="24h", PrivateKeyBits=256)
         assert primary.root_ids == [root]
         assert primary.ca.provider().config.leaf_ttl_ns == 24 * HOUR_NS
 
