@@ -286,6 +286,9 @@ class ClientCore:
     def schedule_snapshots(self, schedule: SnapshotSchedule) -> None:
         """Nothing to do: only servers take snapshots."""
 
+    def tune_compaction(self, threshold: int, interval_s: float, trailing: int) -> None:
+        """Nothing to do: only servers have a log."""
+
     def limit_others(self, connections: int, requests: Rates) -> None:
         """Nothing to do: other agents ask nothing of a client."""
 

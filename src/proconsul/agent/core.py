@@ -110,6 +110,10 @@ class AgentCore(Protocol):
         """Changes the settings of scheduled snapshots."""
         ...
 
+    def tune_compaction(self, threshold: int, interval_s: float, trailing: int) -> None:
+        """Changes when Raft's log is compacted, and how many entries remain."""
+        ...
+
     def limit_others(self, connections: int, requests: Rates) -> None:
         """Change how much other agents may ask of this one: connections of one client, and requests."""
         ...

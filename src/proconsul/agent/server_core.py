@@ -88,6 +88,10 @@ class ServerCore:
         """A snapshot in flight keeps the old settings."""
         self.server.scheduled_snapshots.reconfigure(schedule)
 
+    def tune_compaction(self, threshold: int, interval_s: float, trailing: int) -> None:
+        """A new interval begins when the current one is over."""
+        self.server.raft.tune_compaction(threshold, interval_s, trailing)
+
     def limit_others(self, connections: int, requests: Rates) -> None:
         """Connections that exist already stay open."""
         self.server.port.limiter.limit = connections

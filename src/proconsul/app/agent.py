@@ -379,5 +379,7 @@ class _Process:
         core.limit.change(new.limits.rpc_rate, new.limits.rpc_max_burst)
         core.limit_others(new.limits.rpc_max_conns_per_client, build.request_limits(new))
         core.schedule_snapshots(new.snapshot_agent)
+        raft = new.raft
+        core.tune_compaction(raft.snapshot_threshold, raft.snapshot_interval_s, raft.trailing_logs)
         if core.federation is not None and core.federation.refresher:
             core.federation.refresher.reload(new.primary_gateways)

@@ -221,6 +221,10 @@ class RaftNode:
         heard = self._engine.running().state.last_contact
         return None if heard is None else max(0.0, self._loop.time() - heard)
 
+    def tune_compaction(self, threshold: int, interval_s: float, trailing: int) -> None:
+        """Changes when Raft's log is compacted, and how many entries remain."""
+        self._raft_loop.post(self._requests.tune_compaction, threshold, interval_s, trailing)
+
     def measure(self) -> None:
         """Updates the metrics that describe a state. Call it every few seconds."""
         self._raft_loop.post(self._requests.measure)

@@ -12,6 +12,7 @@ from heapq import heappop, heappush
 from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from proconsul.raft.core.types import ChangePending, RaftError
 from proconsul.raft.errors import ApplyTimeout
@@ -54,6 +55,16 @@ class Requests:
         metrics.gauge("consul.raft.last_index", engine.core.state.log.last_index)
         metrics.gauge("consul.raft.applied_index", engine.applier.index)
         metrics.gauge("consul.raft.fsm.pending", max(engine.applier.pending, 0))
+
+    def tune_compaction(self, threshold: int, interval_s: float, trailing: int) -> None:
+        """Replaces the settings that no invariant of Raft depends on."""
+        if (core := self._engine.core) is not None:
+            core.state.config = replace(
+                core.state.config,
+                snapshot_threshold=threshold,
+                snapshot_interval_s=interval_s,
+                trailing_logs=trailing,
+            )
 
     def bootstrap(self, servers: Sequence[RaftPeer]) -> None:
         """Gives a new cluster its first members. Raises `ConfigurationError`."""

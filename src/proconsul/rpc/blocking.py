@@ -64,11 +64,14 @@ async def block(
     min_index: int,
     timeout_s: float,
     has_leader: Callable[[], bool] = lambda: True,
+    *,
+    until_changed: bool = False,
 ) -> tuple[int, T]:
     """Evaluates `query` until its index exceeds `min_index` or the time is over. Returns (index, value).
 
     With `min_index` 0 it evaluates once. A restored snapshot also ends the wait, whatever its index. An index
     below `min_index` ends it after `AHEAD_S`, unless this server may merely lag because it has no leader.
+    With `until_changed`, a higher index ends the wait only if the value differs from that at `min_index`.
     """
     index, value, watch = await query()
     generation = watch.generation
@@ -77,6 +80,7 @@ async def block(
     loop = asyncio.get_running_loop()
     deadline, catch_up_by = loop.time() + timeout_s, loop.time() + AHEAD_S
     while True:
+        known = [value] if until_changed and max(index, 1) == min_index else []
         del value  # otherwise many long waits would keep many old states in memory
         changed: asyncio.Future[None] = loop.create_future()
 
@@ -97,6 +101,8 @@ async def block(
         over = loop.time() >= deadline
         await checkpoint()  # the agent's own tasks are not throttled by a listener
         index, value, watch = await query()
+        if index > min_index and value in known:
+            min_index = index
         if over or index > min_index or watch.generation != generation:
             return max(index, 1), value
         if max(index, 1) < min_index and loop.time() >= catch_up_by:

@@ -197,11 +197,10 @@ OPERATOR_AUTOPILOT_SET_CONFIGURATION = _write(
     "Operator.AutopilotSetConfiguration", op.AutopilotSetConfigRequest, bool
 )
 OPERATOR_USAGE = Method("Operator.Usage", op.UsageRequest, op.Usage)
-# Not a read, because only the leader tracks health. A stale response would be wrong.
-OPERATOR_SERVER_HEALTH = _write(
+OPERATOR_SERVER_HEALTH = Method(
     "Operator.ServerHealth", o.DCSpecificRequest, ap.OperatorHealthReply
 )
-OPERATOR_AUTOPILOT_STATE = _write("Operator.AutopilotState", o.DCSpecificRequest, ap.AutopilotState)
+OPERATOR_AUTOPILOT_STATE = Method("Operator.AutopilotState", o.DCSpecificRequest, ap.AutopilotState)
 # For writes to ACLs, the request decides whether they go to the primary (`Endpoint.prepare`).
 ACL_BOOTSTRAP_TOKENS = _write("ACL.BootstrapTokens", r.ACLBootstrapRequest, t.ACLToken)
 ACL_TOKEN_READ = Method("ACL.TokenRead", r.ACLTokenGetRequest, r.ACLTokenResponse)

@@ -58,8 +58,20 @@ async def read(
     query: Callable[[], QueryResult[T]],
     build: Callable[[T], dict[str, Any]],
     response: type[M],
+    *,
+    until_changed: bool = False,
 ) -> M:
-    """Answers a query over a few rows. `build` returns the fields of the response."""
+    """Answers a query over a few rows. `build` returns the fields of the response.
+
+    Set `until_changed` if the index also follows other rows. A blocking query then waits for other fields.
+    """
+    if until_changed and options.min_query_index:
+
+        def built() -> ScanResult:
+            index, value, watch = query()
+            return QueryResult(index, build(value), watch)
+
+        return await scan(context, options, lambda: _evaluate(built), response, until_changed=True)
     await _make_consistent(context, options)
     if options.min_query_index:
         build(query().value)  # raises ACL errors before the query blocks
@@ -99,14 +111,21 @@ class Scanner:
         self._context, self._cache = context, QueryCache(context.store)
 
     def scan(
-        self, method: str, request: QueryOptions, call: Call, query: Scan, response: type[M]
+        self,
+        method: str,
+        request: QueryOptions,
+        call: Call,
+        query: Scan,
+        response: type[M],
+        *,
+        until_changed: bool = False,
     ) -> Awaitable[M]:
         """Answers with the fields that `query` returns, directly or in steps.
 
         Requests share an evaluation if their `method`, their fields and their authorizer are equal.
         """
         evaluate = partial(self._cache.get, method, request, call.authorizer, query)
-        return scan(self._context, request, evaluate, response)
+        return scan(self._context, request, evaluate, response, until_changed=until_changed)
 
 
 async def scan(
@@ -114,11 +133,13 @@ async def scan(
     options: QueryOptions,
     evaluate: Callable[[], Awaitable[ScanResult]],
     response: type[M],
+    *,
+    until_changed: bool = False,
 ) -> M:
     """Answers with the fields that `evaluate` returns. Use a `Scanner` if requests can share them."""
     await _make_consistent(context, options)
     if options.min_query_index:
-        index, fields = await _blocked(context, options, evaluate)
+        index, fields = await _blocked(context, options, evaluate, until_changed=until_changed)
     else:
         index, fields, watch = await evaluate()
         _note(options, index, watch)
@@ -143,11 +164,21 @@ async def _make_consistent(context: ServerContext, options: QueryOptions) -> Non
 
 
 async def _blocked(
-    context: ServerContext, options: QueryOptions, query: BlockingQuery[T]
+    context: ServerContext,
+    options: QueryOptions,
+    query: BlockingQuery[T],
+    *,
+    until_changed: bool = False,
 ) -> tuple[int, T]:
     timeout = wait_s(options.max_query_time_ns, context.blocking_limits, context.rng)
     context.metrics.shift("consul.rpc.queries_blocking", 1)
     try:
-        return await block(query, options.min_query_index, timeout, lambda: context.contact()[0])
+        return await block(
+            query,
+            options.min_query_index,
+            timeout,
+            lambda: context.contact()[0],
+            until_changed=until_changed,
+        )
     finally:
         context.metrics.shift("consul.rpc.queries_blocking", -1)

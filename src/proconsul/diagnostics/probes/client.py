@@ -60,9 +60,11 @@ class ProbeClient:
             methods.CATALOG_LIST_DATACENTERS, DatacentersRequest(), self.home, RESPONSE_TIMEOUT_S
         )
 
-    async def read(self, method: Method[DCSpecificRequest, T], datacenter: str) -> ProbeResult[T]:
-        """Makes a call without arguments. It allows a stale response, since there may be no leader."""
-        request = DCSpecificRequest(datacenter=datacenter, token=self.token, allow_stale=True)
+    async def read(
+        self, method: Method[DCSpecificRequest, T], datacenter: str, *, stale: bool = True
+    ) -> ProbeResult[T]:
+        """Makes a call without arguments. It is stale by default, since there may be no leader."""
+        request = DCSpecificRequest(datacenter=datacenter, token=self.token, allow_stale=stale)
         return await self._call(method, request, datacenter, RESPONSE_TIMEOUT_S)
 
     async def peers(self, datacenter: str) -> ProbeResult[list[RaftServer]]:

@@ -67,7 +67,7 @@ class ServerOverviews:
 
     async def _collect(self, datacenter: str, peers: list[RaftServer]) -> Overview:
         calls: list[Coroutine[Any, Any, Any]] = [
-            self._client.read(methods.OPERATOR_SERVER_HEALTH, datacenter),
+            self._client.read(methods.OPERATOR_SERVER_HEALTH, datacenter, stale=False),
             self._client.read(methods.OPERATOR_AUTOPILOT_GET_CONFIGURATION, datacenter),
             *(self._client.details(datacenter, peer.node) for peer in peers),
         ]

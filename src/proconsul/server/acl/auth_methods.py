@@ -32,6 +32,7 @@ class AuthMethods:
             lambda: self._rows.by_name(AUTH_METHODS, request.auth_method_name),
             lambda found: {"auth_method": found},
             r.ACLAuthMethodResponse,
+            until_changed=True,
         )
 
     async def list(

@@ -40,6 +40,7 @@ class BindingRules:
             lambda: self._rows.by_id(BINDING_RULES, request.binding_rule_id),
             lambda found: {"binding_rule": found},
             r.ACLBindingRuleResponse,
+            until_changed=True,
         )
 
     async def list(

@@ -38,6 +38,7 @@ class Policies:
             ),
             lambda found: {"policy": READ_ONLY if is_missing(self._system, wanted) else found},
             r.ACLPolicyResponse,
+            until_changed=True,
         )
 
     async def list(self, request: r.ACLPolicyListRequest, call: Call) -> r.ACLPolicyListResponse:

@@ -42,6 +42,7 @@ class Roles:
             ),
             lambda found: {"role": found},
             r.ACLRoleResponse,
+            until_changed=True,
         )
 
     async def list(self, request: r.ACLRoleListRequest, call: Call) -> r.ACLRoleListResponse:

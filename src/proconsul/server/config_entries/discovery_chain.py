@@ -63,7 +63,9 @@ class DiscoveryChain:
                 entries = replace(entries, failover=lambda _service: None)
             return QueryResult(index, self._compiled(request, entries), watch)
 
-        return await self._scanner.scan("Get", request, call, query, DiscoveryChainResponse)
+        return await self._scanner.scan(
+            "Get", request, call, query, DiscoveryChainResponse, until_changed=True
+        )
 
     def _partition(self, request: DiscoveryChainRequest) -> str:
         return "default" if request.any_form or request.evaluate_in_partition is not UNSET else ""

@@ -16,6 +16,7 @@ from proconsul.domain import options as o
 from proconsul.domain.acl.raw_envoy import (
     authorize_raw_settings,
 )
+from proconsul.domain.base import encode
 from proconsul.domain.bounds import excess_in_entry
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries import messages as ce
@@ -49,11 +50,13 @@ from proconsul.server.config_entries.intentions import (
     validate_entry,
 )
 from proconsul.server.config_entries.replication import replicator
+from proconsul.server.config_entries.transition import content
 from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import ScanResult
 from proconsul.server.reads import RequestError, Scanner, meta, read, refuse
 from proconsul.server.subsystem import Subsystem
 from proconsul.state.intention_migration import migrated_entries
+from proconsul.state.tables import entry_key
 from proconsul.util import unsupported
 from proconsul.util.gocase import go_lower
 from proconsul.util.steps import Steps, filter_rows
@@ -80,6 +83,10 @@ class ConfigEntries:
         self._require_spellings(entry, call)
         check_fit(context.store, entry)
         check_derived_rows(context.store, entry)
+        if self._is_stored(self.refuse_unreadable(request)):
+            await context.consistent_read()  # a deposed leader must not confirm a write
+            if self._is_stored(request):
+                return True
         async with self._alone(entry):
             await run_steps(check_chain_sizes(context.store, entry))
             if entry.kind == c.SERVICE_INTENTIONS:
@@ -88,6 +95,16 @@ class ConfigEntries:
             check_permissive(context.store, entry)
             result = await commit_entry(context, self.refuse_unreadable(request))
         return result if isinstance(result, bool) else False
+
+    def _is_stored(self, request: ce.ConfigEntryRequest) -> bool:
+        """Returns True if the write would succeed, and change nothing but the entry's index."""
+        entry, t = request.entry, self._context.store.tables
+        stored = t.config_entries.get(key := entry_key(entry.kind, entry.name))
+        if stored is None or (MessageType.CONFIG_ENTRY, key) in t.unknown:
+            return False
+        if request.op == c.UPSERT_CAS and entry.modify_index != stored.modify_index:
+            return False
+        return encode(content(stored)) == encode(content(entry))  # as objects, True would equal 1
 
     def _alone(self, entry: c.ConfigEntry) -> AbstractAsyncContextManager[None]:
         """Changes of chains wait for each other, because two small ones can make one chain too large."""
@@ -189,7 +206,9 @@ class ConfigEntries:
             return {"entry": entry}
 
         query = partial(self._context.store.config_entries.get, request.kind, request.name)
-        return await read(self._context, request, query, build, ce.ConfigEntryResponse)
+        return await read(
+            self._context, request, query, build, ce.ConfigEntryResponse, until_changed=True
+        )
 
     async def list(self, request: m.ConfigEntryQuery, call: Call) -> ce.IndexedConfigEntries:
         kind = request.kind
@@ -210,7 +229,7 @@ class ConfigEntries:
             return acl.result(index, {"kind": kind, "entries": tuple(shown)}, watch)
 
         return await self._scanner.scan(
-            f"List {kind}", request, call, query, ce.IndexedConfigEntries
+            f"List {kind}", request, call, query, ce.IndexedConfigEntries, until_changed=True
         )
 
     async def list_all(
@@ -259,7 +278,9 @@ class ConfigEntries:
         query = partial(
             self._context.store.config_entries.of_type, c.ServiceConfigEntry, request.name
         )
-        return await read(self._context, request, query, build, ce.ServiceConfigResponse)
+        return await read(
+            self._context, request, query, build, ce.ServiceConfigResponse, until_changed=True
+        )
 
 
 def config_entries(context: ServerContext) -> Subsystem:

@@ -55,6 +55,7 @@ class FederationStateEndpoints:
             lambda: self._context.store.federation.get(request.datacenter),
             lambda row: {"state": row},
             f.FederationStateResponse,
+            until_changed=True,
         )
 
     async def list(self, request: o.DCSpecificRequest, call: Call) -> f.IndexedFederationStates:

@@ -290,7 +290,9 @@ class Intentions:
                 )
             return acl.result(index, fields, watch.merged(stored.watch))
 
-        return await self._scanner.scan("Match", request, call, query, ixn.IndexedIntentionMatches)
+        return await self._scanner.scan(
+            "Match", request, call, query, ixn.IndexedIntentionMatches, until_changed=True
+        )
 
     async def check(
         self, request: m.IntentionQueryRequest, call: Call

@@ -61,6 +61,7 @@ class Kvs:
             lambda: self._context.store.kv.get(request.key),
             lambda row: {"entries": None if row is None else [row]},
             kv.IndexedDirEntries,
+            until_changed=True,
         )
 
     async def list(self, request: kv.KeyRequest, call: Call) -> kv.IndexedDirEntries:

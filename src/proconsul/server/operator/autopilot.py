@@ -1,6 +1,6 @@
 """Autopilot checks the health of servers, gives them votes, and removes dead ones (agent/consul/autopilot).
 
-It runs on the leader. The rules are in `domain.autopilot`. Some are more careful than Consul's, for reasons
+Only the leader acts. The rules are in `domain.autopilot`. Some are more careful than Consul's, for reasons
 that are in `docs/divergence.md`.
 """
 
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -65,12 +66,13 @@ class Autopilot:
         self._context, self._raft, self._views = context, raft, views
         self._gossip, self._connections = gossip, connections
         self.health = ap.OperatorHealthReply()
-        """The result of the last health check. It is empty on a server that does not lead."""
+        """The result of the last health check."""
         self._stale_since: dict[str, float] = {}
+        self._observing, self._observed_at = asyncio.Lock(), -math.inf
 
     async def run(self) -> None:
         """Checks, promotes and removes servers until cancelled."""
-        self._stale_since = {}
+        self._stale_since, self.health = {}, ap.OperatorHealthReply()
         try:
             await self._run()
         finally:
@@ -97,6 +99,27 @@ class Autopilot:
 
     # -- health
 
+    async def observe(self) -> None:
+        """Keeps the health and its metrics current while this server does not lead, until cancelled."""
+        while True:
+            await asyncio.sleep(ROUND_S)
+            await self.current_health()
+
+    async def current_health(self) -> ap.OperatorHealthReply:
+        """Returns `health`. A follower first checks it again, unless it has just done so."""
+        if not self._context.is_leader:
+            async with self._observing:
+                config, now = (
+                    self._context.store.autopilot().value,
+                    asyncio.get_running_loop().time(),
+                )
+                if now >= self._observed_at + HEALTH_S:
+                    silent_s = self._raft.last_contact_s or 0.0
+                    await asyncio.sleep(SILENCE_S - silent_s + AFTER_HEARTBEATS_S)
+                    await self.look(config or self._context.config.autopilot)
+                    self._observed_at = now
+        return self.health
+
     async def look(self, config: AutopilotConfig) -> None:
         """Asks Raft's servers how long their logs are, and updates `health`."""
         raft, views, metrics = self._raft, self._views, self._context.metrics
@@ -108,6 +131,14 @@ class Autopilot:
         )
         now_ns = self._context.unix_ns()
         leader = views.leader_address()
+        if (
+            not self._context.is_leader
+        ):  # without the leader's position, no server counts as healthy
+            led = next(
+                (stats.get(p.id) for p in raft.configuration()[0].servers if p.address == leader),
+                None,
+            )
+            last_index, last_term = (led.last_index, led.last_term) if led else (0, -1)
         rows: list[ap.ServerHealth] = []
         for peer in raft.configuration()[0].servers:
             row = _row(peer, leader, members.get(peer.id), stats.get(peer.id))
@@ -129,7 +160,8 @@ class Autopilot:
             try:
                 found[meta.id] = await self._stats(meta, deadline)
             except (ProconsulError, TimeoutError) as error:
-                log.warning("error getting server health from %s: %s", meta.name, error)
+                level = logging.WARNING if self._context.is_leader else logging.DEBUG
+                log.log(level, "error getting server health from %s: %s", meta.name, error)
 
         async with TaskScope("autopilot") as scope:
             if tasks := [scope.spawn(meta.name, throttle(ask(meta))) for meta in servers]:

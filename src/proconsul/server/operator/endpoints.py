@@ -34,7 +34,7 @@ TRANSFER_S = 30.0
 
 
 class OperatorEndpoints:
-    """The leader answers these calls. Other servers answer stale reads of the two configurations."""
+    """The leader answers these calls. Other servers answer stale reads."""
 
     def __init__(
         self, context: ServerContext, raft: RaftNode, views: RaftViews, autopilot: Autopilot
@@ -110,7 +110,7 @@ class OperatorEndpoints:
 
     async def health(self, _request: o.DCSpecificRequest, call: Call) -> OperatorHealthReply:
         call.authorizer.require("operator:read")
-        return self._autopilot.health
+        return await self._autopilot.current_health()
 
     async def state(self, request: o.DCSpecificRequest, call: Call) -> AutopilotState:
         return state_of(await self.health(request, call))
@@ -162,4 +162,9 @@ def operator(
         *CertificateCensus(gossip.lan, context.spawn).endpoints(network.router),
         *GossipOps(context, gossip.lan, gossip.wan, network.router.datacenters).endpoints(),
     ]
-    return Subsystem(endpoints, operator.prepare, leader_routines={"autopilot": autopilot.run})
+    return Subsystem(
+        endpoints,
+        operator.prepare,
+        leader_routines={"autopilot": autopilot.run},
+        loops={"autopilot-health": autopilot.observe},
+    )

@@ -87,6 +87,7 @@ class Sessions:
             lambda: self._context.store.sessions.get(session_id),
             lambda row: _allowed(row, AclFilter(call.authorizer, request.token)),
             s.IndexedSessions,
+            until_changed=True,
         )
 
     async def every(self, request: s.SessionSpecificRequest, call: Call) -> s.IndexedSessions:

@@ -46,7 +46,7 @@ class _Cluster:
     """What `Autopilot` uses of a server; the first member is itself, and leads."""
 
     def __init__(self, members: list[Member], peers: list[RaftPeer]) -> None:
-        self.members, self.peers = members, peers
+        self.members, self.peers, self.is_leader = members, peers, True
         self.config = SimpleNamespace(identity=server_config("s1").identity)
         self.settings = replace(DEFAULT_AUTOPILOT, server_stabilization_time_ns=10 * SECOND)
         self.done: list[tuple[str, str]] = []
@@ -63,6 +63,7 @@ class _Cluster:
         self.pool = SimpleNamespace(rpc=self._rpc)
         self.raft = SimpleNamespace(
             last_index=1000,
+            last_contact_s=1.0,
             configuration=lambda: (Configuration(tuple(self.peers)), 1),
             remove_server=self._change("remove"),
             demote_voter=self._change("demote"),
@@ -403,3 +404,19 @@ def test_a_server_leaves_before_it_votes_under_a_leader_of_enterprise(
 
     asyncio.run(run())
     assert "refusing to join the quorum: the leader s1 runs Consul Enterprise" in str(failures[0])
+
+
+def test_a_follower_reports_the_health_by_the_leaders_log() -> None:
+    """Consul #12617."""
+    members = [_member(f"s{i}") for i in (2, 1, 3)]
+    cluster = _Cluster(members, [_peer(m) for m in members])
+    cluster.is_leader = False
+
+    def healthy() -> list[str]:
+        rows = asyncio.run(_pilot(cluster).current_health()).servers or ()
+        return [row.name for row in rows if row.healthy]
+
+    cluster.answer("s3", behind=-500)
+    assert healthy() == []
+    cluster.answer("s2", behind=-500)
+    assert healthy() == ["s2", "s3"]

@@ -75,6 +75,7 @@ def test_status_and_operator() -> None:
     assert server.call(methods.STATUS_PEERS, dc) == ["127.0.0.1:8300"]
     assert server.call(methods.STATUS_RAFT_STATS, None).last_index == 3
     assert server.call(methods.OPERATOR_RAFT_GET_CONFIGURATION, dc).servers
+    server.is_leader = True  # type: ignore[attr-defined]
     assert not server.call(methods.OPERATOR_SERVER_HEALTH, dc).healthy
     assert server.call(methods.CATALOG_LIST_DATACENTERS, o.DatacentersRequest()) == ["dc1"]
 
