@@ -14,6 +14,7 @@ from agent_support import (
     AgentProcess,
     both_alone,
     needs_consul,
+    read_body,
     until,
 )
 
@@ -84,7 +85,7 @@ def send(agent: AgentProcess, method: str, target: str, body: str) -> tuple[int,
     try:
         connection.request(method, target, body)
         response = connection.getresponse()
-        text = plain(response.read().decode(), agent.address)
+        text = plain(read_body(response, target).decode(), agent.address)
         return response.status, response.getheader("Content-Type", ""), text
     finally:
         connection.close()
