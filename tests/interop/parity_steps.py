@@ -206,7 +206,7 @@ CONNECT = [
     post("agent/connect/authorize", {"Target": "db", "ClientCertURI": "spiffe://x.consul/ns/default/dc/dc1/svc/web", "ClientCertSerial": "01"}),
     post("agent/connect/authorize", {"Target": "", "ClientCertURI": "x"}), post("agent/connect/authorize", {"Target": "db", "ClientCertURI": "nonsense"}),
     *delete("connect/intentions/{i2}", "connect/intentions/" + NOBODY),
-    *get("connect/ca/roots", "connect/ca/roots?pem=true", "connect/ca/configuration", "agent/connect/ca/roots", "agent/connect/ca/leaf/web", "agent/connect/ca/leaf/"),
+    *get("connect/ca/roots", "connect/ca/roots?pem=true", "agent/connect/ca/roots", "agent/connect/ca/leaf/web", "agent/connect/ca/leaf/"),
     put("connect/ca/configuration", {"Provider": "nonsense", "Config": {}}), put("connect/ca/configuration", {"Provider": "consul", "Config": {"LeafCertTTL": "1s"}}),
     put("connect/ca/configuration", {"Provider": "consul", "Config": {"PrivateKeyType": "x"}}), put("connect/ca/configuration", {"Provider": "consul", "Config": {"PrivateKey": "x"}}),
     put("connect/ca/configuration", {"Provider": "consul", "Config": {"LeafCertTTL": "48h", "RotationPeriod": "2160h"}}), *get("connect/ca/configuration"),

@@ -50,9 +50,9 @@ def _uri(agent: AgentProcess, service: str) -> str:
 
 
 def test_configuration(pair: Pair) -> None:
-    status, text = _same(pair, "GET", CONFIG)
-    assert status == 200
-    assert '"LeafCertTTL"' in text
+    """Consul #10552: today's defaults have `RootCertTTL` in place of `RotationPeriod`."""
+    ours, theirs = (set(agent.get(CONFIG)["Config"].items()) for agent in pair)
+    assert ours ^ theirs == {("RootCertTTL", "87600h"), ("RotationPeriod", "2160h")}
     for body in (
         {"Provider": "consul", "Config": {"LeafCertTTL": "5m"}},
         {"Provider": "consul", "Config": {"LeafCertTTL": "9000h"}},

@@ -19,13 +19,11 @@ HOUR_NS = 3_600_000_000_000
 LEAF_TTL_NS = 72 * HOUR_NS
 INTERMEDIATE_TTL_NS = 8760 * HOUR_NS
 ROOT_TTL_NS = 87600 * HOUR_NS
-ROTATION_NS = 2160 * HOUR_NS
 LEAF_TTL_NS_MIN, LEAF_TTL_NS_MAX = HOUR_NS, 8760 * HOUR_NS
 INTERMEDIATE_TTL_NS_MIN = 3 * HOUR_NS
 """Consul's servers check once per hour whether half of its validity is over."""
 CSR_PER_SECOND = 50.0
 DEFAULTS: dict[str, Any] = {
-    "RotationPeriod": "2160h",
     "LeafCertTTL": "72h",
     "IntermediateCertTTL": "8760h",
     "RootCertTTL": "87600h",
@@ -54,7 +52,6 @@ class AuthorityConfig(Section, frozen=True):
     leaf_ttl_ns: int = LEAF_TTL_NS
     intermediate_ttl_ns: int = INTERMEDIATE_TTL_NS
     root_ttl_ns: int = ROOT_TTL_NS
-    rotation_ns: int = ROTATION_NS
     csr_per_second_max: float = CSR_PER_SECOND
     """How many leaves are signed per second. With 0, only `csr_concurrent_max` is the limit."""
     csr_concurrent_max: int = 0
@@ -114,7 +111,6 @@ def _decoded(raw: Mapping[str, Any]) -> AuthorityConfig:
             "IntermediateCertTTL", get("IntermediateCertTTL"), INTERMEDIATE_TTL_NS
         ),
         root_ttl_ns=as_duration("RootCertTTL", get("RootCertTTL") or None, 0) or ROOT_TTL_NS,
-        rotation_ns=as_duration("RotationPeriod", get("RotationPeriod"), ROTATION_NS),
         csr_per_second_max=_number("CSRMaxPerSecond", get("CSRMaxPerSecond"), CSR_PER_SECOND),
         csr_concurrent_max=int(_number("CSRMaxConcurrent", get("CSRMaxConcurrent"), 0)),
         skip_validate=as_flag("SkipValidate", get("SkipValidate")),

@@ -15,7 +15,7 @@ from proxy_support import Agent, chain_of, running_agent, sidecar_row
 from proconsul.domain import catalog as c
 from proconsul.domain.acl.authorizer import NOBODY
 from proconsul.domain.config_entries import kinds
-from proconsul.domain.config_entries.messages import IndexedConfigEntries
+from proconsul.domain.config_entries.messages import ConfigEntryResponse, IndexedConfigEntries
 from proconsul.domain.discovery_chain.graph import ChainError
 from proconsul.domain.discovery_chain.types import DiscoveryChainResponse
 from proconsul.domain.errors import (
@@ -57,6 +57,10 @@ def with_agent(test: Callable[[Agent], Awaitable[None]]) -> Callable[[], None]:
                 methods.DISCOVERY_CHAIN_GET, DiscoveryChainResponse(chain=chain_of("db"))
             )
             agent.servers.set("db.dc1", c.IndexedCheckServiceNodes(nodes=[DB]))
+            entry = kinds.TerminatingGatewayConfigEntry(services=[kinds.LinkedService("*")])
+            agent.servers.set(
+                f"{methods.CONFIG_ENTRY_GET} {GATEWAY.service}", ConfigEntryResponse(entry=entry)
+            )
             await test(agent)
 
     return lambda: virtual_time.run(run())
