@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -25,6 +26,11 @@ UNPARSED_BYTES_MAX = 64 << 10
 """The limit for the frames of one block of headers. `h2` would collect 1 MiB."""
 SETTINGS_MAX = 64
 """A change of settings visits every stream. gRPC sends about ten while its windows grow."""
+UNSENT_BYTES_MAX = 512 << 10
+"""Reading stops if the peer leaves this much unread. Bodies alone never get there, because a peer may be
+unable to read until we have read its own writes."""
+FRAMES_AHEAD_MAX = 32
+"""After so many frames, new requests begin and meet their limits before more are read."""
 FRAME_HEADER_BYTES = 9
 _PREFACE_BYTES = 24
 _CONTINUATION = 9
@@ -85,17 +91,17 @@ class Http2Driver:
         self.flush()
         try:
             self.http2.receive_data(await self._read(_PREFACE_BYTES))
-            while True:
+            for frames in itertools.count(1):
                 for event in self.http2.receive_data(await self._read_frame()):
                     if isinstance(event, events.ConnectionTerminated):
                         return
                     self._wake_senders(event)
                     on_event(event)
                 self.flush()
-                if self._stream.write_paused:  # bounds the replies to a peer that does not read
+                if self._stream.write_buffer_size > UNSENT_BYTES_MAX:
                     async with asyncio.timeout(self._stall_s):
                         await self._stream.drain()
-                await asyncio.sleep(0)  # new requests begin before more are read
+                await (checkpoint() if frames % FRAMES_AHEAD_MAX else asyncio.sleep(0))
         except EndOfStream:
             return
         finally:

@@ -34,7 +34,9 @@ if TYPE_CHECKING:
 log = logging.getLogger("proconsul.http")
 
 WINDOW_BYTES = 1 << 20
-"""How much of its bodies a client may send ahead, on a stream and on the connection, as in Go."""
+"""How much of a body a client may send ahead, as in Go."""
+CONNECTION_WINDOW_BYTES = 1 << 30
+"""It never closes, so large bodies cannot starve small ones. TCP and `received_bytes_max` bound memory."""
 STREAM_COST_BYTES = 16 << 10
 """The memory of a request in flight, in addition to three copies of its head."""
 _TOO_MANY = "Too many requests are in flight: try again later"
@@ -125,10 +127,9 @@ class StreamSession:
                 pass
 
     def _open_window(self) -> None:
-        """Keeps the connection's window open, so that a stalled body does not hold up other streams."""
-        http2 = self.driver.http2
-        if (used := WINDOW_BYTES - http2.inbound_flow_control_window) > WINDOW_BYTES // 4:
-            http2.increment_flow_control_window(used)
+        http2, half = self.driver.http2, CONNECTION_WINDOW_BYTES // 2
+        if http2.inbound_flow_control_window < half:
+            http2.increment_flow_control_window(half)
 
     def _begin(self, event: events.RequestReceived) -> None:
         if len(self._streams) >= self.server.limits.streams_max:

@@ -15,7 +15,7 @@ from http2_client import Fields, Http2Client, http2_connection
 from http_world import World
 
 from proconsul.net.http import HttpLimits, HttpServer, Request, Response
-from proconsul.net.http.streams import STREAM_COST_BYTES
+from proconsul.net.http.streams import STREAM_COST_BYTES, StreamSession
 from proconsul.net.http.tls_listener import ALPN
 from proconsul.testing.certs import TestAuthority
 from proconsul.testing.waiting import until
@@ -167,6 +167,22 @@ def test_refused_and_slow_requests_end_only_their_own_streams(serve: Serve) -> N
         assert (await client.get(b"/b")).status == 200
 
     serve(test, body_bytes_max=100)
+
+
+def test_requests_are_read_while_a_response_waits_for_the_socket(serve: Serve) -> None:
+    async def test(world: World, server: HttpServer, client: Http2Client) -> None:
+        world.big = bytes(32 << 20)
+        for stream in (client.begin(b"GET", b"/big"), None):
+            client.http2.increment_flow_control_window(1 << 30, stream)
+        client.flush()
+        await until(lambda: world.requests)
+        (session,) = (found for found in server._connections if isinstance(found, StreamSession))
+        await until(lambda: session.tls.write_paused)
+        for _ in range(20):
+            client.begin(b"GET", b"/wait")
+        await until(lambda: world.waiting == 20)
+
+    serve(test)
 
 
 def test_one_client_gets_half_of_the_memory_for_streams(serve: Serve) -> None:
