@@ -72,6 +72,9 @@ def test_answers_are_those_of_consul(pair: list[Any]) -> None:
             plain(exchange(agent.address, query.packed(), tcp=query.tcp), agent.address)
             for agent in pair
         )
+        for records in ours.values():  # nodes of Consul 1.8 do not have their version as metadata
+            if isinstance(records, list):
+                records[:] = [record for record in records if "consul-version=" not in str(record)]
         if query.name in ABOVE and query.kind not in {"SOA", "NS", "AXFR"}:
             assert (ours.pop("rcode"), theirs.pop("rcode")) == (NOERROR, NXDOMAIN), query
         if not _alike(query, ours, theirs):

@@ -61,8 +61,6 @@ def weakened(permissions: list[str]) -> Iterator[list[str]]:
 def is_denied(reply: Reply, path: str = "") -> bool:
     if path == "/v1/txn":
         return reply.status == 409 and b"Permission denied" in reply.body
-    if path == "/v1/operator/keyring":
-        return reply.status == 500 and b"denied" in reply.body
     return reply.status == 403 and b"ACL not found" not in reply.body
 
 

@@ -12,6 +12,8 @@ import pytest
 from agent_support import OURS, THEIRS, AgentProcess, both_alone, needs_consul
 from mesh_ca_support import accepted, new_key
 
+from proconsul.testing.trees import in_words_of_1_8
+
 pytestmark = needs_consul
 
 Pair = tuple[AgentProcess, AgentProcess]
@@ -27,6 +29,10 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
 
 
 def _normal(text: str) -> str:
+    text = re.sub(r'"RootCertTTL": "87600h",\s*', "", in_words_of_1_8(text))
+    text = text.replace(
+        "ACLs disabled, access is allowed by default", "Default behavior configured by ACLs"
+    )
     text = re.sub(r"[0-9a-f]{8}-[0-9a-f-]{27}", "<uuid>", text)
     text = re.sub(r"-----BEGIN .*?-----END [A-Z ]*-----(\\n)?", "<pem>", text, flags=re.S)
     text = re.sub(r'"\d{4}-\d\d-\d\dT[^"]*"', '"<time>"', text)

@@ -41,8 +41,7 @@ HTTP = (
     ("DELETE", "/v1/operator/raft/peer?address=b", ""),
     ("GET", "/v1/operator/raft/peer", ""),
     ("GET", "/v1/operator/autopilot/configuration", ""),
-    ("PUT", "/v1/operator/autopilot/configuration", "{}"),
-    ("GET", "/v1/operator/autopilot/configuration", ""),
+    ("PUT", "/v1/operator/autopilot/configuration", "{}"),  # stores the defaults, but zeros in Consul 1.8
     (
         "PUT", "/v1/operator/autopilot/configuration",
         '{"CleanupDeadServers":true,"LastContactThreshold":"200ms","MaxTrailingLogs":250,'

@@ -10,6 +10,7 @@ from operator import methodcaller
 from typing import Any
 
 import pytest
+from acl_support import as_in_1_8
 from agent_support import OURS, THEIRS, AgentProcess, Agents, agreed, needs_consul, until
 
 pytestmark = needs_consul
@@ -92,7 +93,10 @@ class Secured:
     def plain(self, method: str, target: str, body: Any, name: str) -> tuple[int, Any, str]:
         """A response without what differs from agent to agent."""
         status, headers, raw = self.request(method, target, body, self.tokens[name])
-        text = raw.decode().replace(self.agent.address, "ADDRESS")
+        status, text = as_in_1_8(
+            target, status, raw.decode().replace(self.agent.address, "ADDRESS")
+        )
+        text = text.replace(',"ResultsFilteredByACLs":true', "")
         text = re.sub(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f-]{22}", "ID", text)
         text = re.sub(r'((?:Index|LTime|LastContact)": ?|modify index )\d+', r"\1N", text)
         return status, {k: v for k, v in headers.items() if k in _SHOWN}, text

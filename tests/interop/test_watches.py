@@ -57,6 +57,7 @@ def watches(name: str, path: Path, server: http.server.HTTPServer) -> list[dict[
 
 
 def plain(text: str) -> str:
+    text = re.sub(r',"consul-version":"[^"]*"', "", text)  # Consul 1.8 has none
     text = re.sub(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f-]{22}", "ID", text)
     text = re.sub(r"127\.4[0-9]\.[0-9]+\.[0-9]+", "ADDRESS", text)
     return re.sub(r"((?:Index|index|LTime)\"?:? ?)[0-9]+", r"\1N", text)

@@ -13,7 +13,15 @@ from proconsul.domain.base import GoStruct
 from proconsul.domain.fields import Tag, tagged
 
 _LATER_IN_VIEWS = frozenset(
-    {"Datacenter", "Interval", "Timeout", "ExposedPort", "consul-version", "RootCertTTL"}
+    {
+        "Datacenter",
+        "Interval",
+        "Timeout",
+        "ExposedPort",
+        "consul-version",
+        "RootCertTTL",
+        "ResultsFilteredByACLs",
+    }
 )
 """Later fields that handlers add to their responses, and that no struct declares as such."""
 
@@ -29,6 +37,7 @@ _LATER_WORDS = (
     (r"""(?<=Permission denied): [^:]*lacks permission '\w+:\w+'( on \\?"[^"]*")?""", ""),
     (r"\. The anonymous token is used implicitly [a-z ]+\.", ""),
     (r"ACL system must be bootstrapped [a-z ]+: ", ""),
+    (r"token does not exist: (?=ACL not found)", ""),
     (r"(?<=Only )lowercase ", ""),
     (r"(?<=Matched )L4 ", ""),
     (r"(?<=^Consul Agent): UI disabled.*", ""),

@@ -57,6 +57,7 @@ def meta_view(meta: QueryMeta, consistency: str = "") -> dict[str, object]:
         "LastContact": meta.last_contact_ns,
         "KnownLeader": meta.known_leader,
         "ConsistencyLevel": consistency or meta.consistency_level,
+        **({"ResultsFilteredByACLs": True} if meta.is_filtered else {}),
     }
 
 

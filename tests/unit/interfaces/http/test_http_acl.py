@@ -90,7 +90,11 @@ def test_a_token_is_shown_as_go_shows_it() -> None:
 def test_what_is_not_there() -> None:
     api, _ = _api(TokenRead=r.ACLTokenResponse(index=4), RoleRead=r.ACLRoleResponse(index=4))
     token, role = get(api, "/v1/acl/token/a"), get(api, "/v1/acl/role/a")
-    assert (token.status, token.body, role.status) == (403, b"ACL not found", 404)
+    assert (token.status, token.body, role.status) == (
+        403,
+        b"token does not exist: ACL not found",
+        404,
+    )
     assert b"X-Consul-Index: 4" in token.head
     assert b"X-Consul-Index" not in role.head
 

@@ -69,9 +69,9 @@ async def call_acl(
 
 
 def found_or_403(api: HttpApi, req: ApiRequest, row: Any, out: Any) -> Response:
-    """Returns the row as JSON. A missing row is refused like one that the token may not see."""
+    """Returns a token as JSON. A missing one gets 403 as in Consul, although its changelog says 404."""
     if row is None:
-        raise HttpError(403, ACL_NOT_FOUND, api.meta(out))
+        raise HttpError(403, f"token does not exist: {ACL_NOT_FOUND}", api.meta(out))
     return api.json(req, json_view(row), api.meta(out))
 
 
