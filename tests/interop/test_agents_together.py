@@ -103,9 +103,8 @@ def test_members_and_catalog(pair: Pair) -> None:
         node = pair.same("/v1/catalog/node/cli")["Node"]
         assert node["Address"] == pair.client.address
         assert node["ID"] == pair.client.get("/v1/agent/self")["Config"]["NodeID"]
-        return bool(
-            node["Meta"] == {"rack": "7", "consul-network-segment": "", "consul-version": "1.22.0"}
-        )
+        version = {"consul-version": "1.22.0"} if pair.client.ours else {}
+        return bool(node["Meta"] == {"rack": "7", "consul-network-segment": "", **version})
 
     until(synced)
     # The leader learns of a new member by gossip, later perhaps than by the agent's own word.

@@ -215,3 +215,13 @@ def test_the_agent_shows_the_settings_that_a_reload_has_applied(agent: AgentProc
     agent.put("/v1/agent/reload")
     shown = agent.get("/v1/agent/self")["DebugConfig"]
     assert (shown["Logging"]["LogLevel"].lower(), shown["DNSDomain"]) == ("info", "consul.")
+
+
+def test_a_token_in_the_url_is_accepted_without_a_warning(guarded: AgentProcess) -> None:
+    assert guarded.get(f"/v1/acl/token/self?token={MASTER}")["SecretID"] == MASTER
+    assert "token query parameter" not in guarded.log()
+
+
+def test_a_legacy_token_can_be_created_and_used(guarded: AgentProcess) -> None:
+    token = call_json(guarded, "PUT", "/v1/acl/create", {"Rules": 'key "old" { policy = "write" }'})
+    assert call_json(guarded, "PUT", "/v1/kv/old/a", "1", token["ID"]) is True

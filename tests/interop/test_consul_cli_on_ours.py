@@ -21,6 +21,8 @@ from agent_support import (
     until,
 )
 
+from proconsul.testing.trees import in_words_of_1_8
+
 pytestmark = needs_consul
 
 SAME = (
@@ -48,7 +50,7 @@ def shown(agent: AgentProcess, line: str) -> tuple[int, str, str]:
     status, out, err = agent.cli(THEIRS, *line.split())
 
     def plain(text: str) -> str:
-        text = text.replace(agent.address, "ADDRESS")
+        text = in_words_of_1_8(text).replace(agent.address, "ADDRESS")
         text = re.sub(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f-]{22}", "ID", text)
         text = re.sub(r",(proconsul|ft_si)=[^,]+", "", text)  # who runs what: Consul ignores it
         text = re.sub(r"^vm +[0-9a-f]{8} ", "vm ID ", text, flags=re.MULTILINE)

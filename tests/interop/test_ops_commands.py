@@ -19,6 +19,8 @@ from agent_support import (
     until,
 )
 
+from proconsul.testing.trees import in_words_of_1_8
+
 pytestmark = needs_consul
 
 ENTRIES = '[{"key":"in/a","flags":7,"value":"aGk8"},{"key":"in/b","flags":0,"value":""}]'
@@ -49,7 +51,7 @@ def shown(agent: AgentProcess, command: tuple[str, ...], *args: str) -> tuple[in
     status, out, err = agent.cli(command, *args)
 
     def plain(text: str) -> str:
-        text = text.replace(agent.address, "ADDRESS")
+        text = in_words_of_1_8(text).replace(agent.address, "ADDRESS")
         text = re.sub(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f-]{22}", "ID", text)
         # Later versions changed this message.
         text = re.sub(

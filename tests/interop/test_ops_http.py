@@ -10,6 +10,8 @@ from typing import Any
 import pytest
 from agent_support import AgentProcess, both_alone, needs_consul, until
 
+from proconsul.testing.trees import in_words_of_1_8
+
 pytestmark = needs_consul
 
 TXN = "/v1/txn"
@@ -153,7 +155,7 @@ def _fill(agent: AgentProcess) -> None:
 def plain(agent: AgentProcess, method: str, target: str, body: Any) -> tuple[int, Any, str]:
     """Status, headers and body, without what differs from agent to agent."""
     status, headers, raw = agent.request(method, target, body)
-    text = raw.decode().replace(agent.address, "ADDRESS")
+    text = in_words_of_1_8(raw.decode()).replace(agent.address, "ADDRESS")
     text = re.sub(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f-]{22}", "ID", text)
     text = re.sub(r'("(?:CreateIndex|ModifyIndex|LockIndex|Index|LastContact)": )\d+', r"\1N", text)
     text = re.sub(r"current modify index \d+", "current modify index N", text)

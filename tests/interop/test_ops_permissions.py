@@ -96,7 +96,6 @@ class Secured:
         status, text = as_in_1_8(
             target, status, raw.decode().replace(self.agent.address, "ADDRESS")
         )
-        text = text.replace(',"ResultsFilteredByACLs":true', "")
         text = re.sub(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f-]{22}", "ID", text)
         text = re.sub(r'((?:Index|LTime|LastContact)": ?|modify index )\d+', r"\1N", text)
         return status, {k: v for k, v in headers.items() if k in _SHOWN}, text
@@ -132,4 +131,7 @@ def test_each_token_may_the_same(both: list[Secured]) -> None:
                 agreed(methodcaller("plain", method, target, body, name), both)
                 continue
             expected = theirs.plain(method, target, body, name)
-            assert ours.plain(method, target, body, name) == expected, (name, method, target, body)
+            found = ours.plain(method, target, body, name)
+            if "/health/connect/" in target and (found[0], expected[2]) == (403, "[]"):
+                continue  # as since Consul 1.16
+            assert found == expected, (name, method, target, body)

@@ -38,6 +38,7 @@ _LATER_WORDS = (
     (r"\. The anonymous token is used implicitly [a-z ]+\.", ""),
     (r"ACL system must be bootstrapped [a-z ]+: ", ""),
     (r"token does not exist: (?=ACL not found)", ""),
+    (r',\s*("consul-version": ?"[^"]*"|consul-version=[\d.]+|"ResultsFilteredByACLs": ?true)', ""),
     (r"(?<=Only )lowercase ", ""),
     (r"(?<=Matched )L4 ", ""),
     (r"(?<=^Consul Agent): UI disabled.*", ""),

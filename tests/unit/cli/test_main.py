@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -184,3 +185,11 @@ def test_members_imports_little() -> None:
     }
     assert not heavy & loaded
     assert "proconsul.config.load" not in loaded
+
+
+def test_the_address_may_have_the_path_prefix_of_a_reverse_proxy(agent: Agent) -> None:
+    """Consul #12914."""
+    address = os.environ["CONSUL_HTTP_ADDR"].removeprefix("http://")
+    agent.answers["/consul/v1/agent/leave"] = (200, "")
+    assert main(["leave", f"-http-addr=http://{address}/consul"]) == 0
+    assert agent.requests[0][:2] == ("PUT", "/consul/v1/agent/leave")
