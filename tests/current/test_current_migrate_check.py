@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import socket
 from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 from agent_support import OURS, THEIRS, AgentProcess, Agents, current, ready, until
+from migration_rehearsal import check_predictions
 
 ROOT = "00000000-0000-4000-8000-000000000001"
 ACL = {"enabled": True, "default_policy": "deny", "tokens": {"master": ROOT, "default": ROOT}}
@@ -48,13 +50,15 @@ def test_only_a_complete_view_is_safe(tmp_path: Path) -> None:
         server.put(f"/v1/agent/join/{old.address}?wan=1")
         assert _check(old, f"-config-dir={old.path}")[0] == 0
         status, report = _check(server, f"-config-dir={server.path}")
-        assert (status, report["Warnings"]) == (0, []), report
+        assert status == 0, report
+        assert "bootstrap = true" in str(report["Warnings"])
         assert {name for row in report["Versions"] for name in row["Members"]} == {
             "s",
             "c",
             "old.dc2",
         }
-        assert _check(client)[0] == 3
+        assert _check(client, f"-config-dir={client.path}")[0] == 3
+        assert _check(client, f"-config-dir={client.path}", "-agent-only")[0] == 0
 
         reads = 'operator = "read" agent_prefix "" { policy = "read" } node "s" { policy = "read" }'
         status, report = _check(server, _token(server, "some", reads + ' acl = "write"'))
@@ -93,3 +97,10 @@ def test_missing_features_are_restored_only_by_force(tmp_path: Path) -> None:
         assert ours.get("/v1/kv/k")
         assert clients[0].cli(OURS, "snapshot", "restore", "-force", path)[0] == 0
         assert ours.request("GET", "/v1/kv/k")[0] == 404
+
+
+def test_exactly_the_services_that_it_names_are_lost(tmp_path: Path) -> None:
+    with socket.socket(type=socket.SOCK_DGRAM) as silent:
+        silent.bind(("127.0.0.1", 0))
+        udp = {"UDP": f"127.0.0.1:{silent.getsockname()[1]}", "Timeout": "100ms"}
+        check_predictions(current(), tmp_path, udp=udp)

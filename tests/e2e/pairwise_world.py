@@ -114,8 +114,6 @@ class Federation:
         """Registers a proxy anew. Returns its address, which stays the same."""
         host, token = self.hosts[datacenter], self.tokens.get(proxy_id, self._destinations_token)
         address = {"Address": host.lan, "Port": self._ports[proxy_id]}
-        if "envoy_cluster_json" in str(definition):  # the service's token may only repeat it
-            self.mesh.register(host, {"ID": proxy_id, **address, **definition})
         self.mesh.register(host, {"ID": proxy_id, **address, **definition}, token)
         return address
 

@@ -103,6 +103,10 @@ class KubernetesValidator:
     async def probe(self) -> None:
         """Does nothing, because installers create the auth method before its API server is reachable."""
 
+    async def review_own_token(self) -> None:
+        """Raises `RemoteApiError` unless the API server is trusted and takes reviews. It stores nothing."""
+        await self._status_of(self._headers["Authorization"].removeprefix("Bearer "))
+
     async def verify(self, token: str, _now_s: float) -> LoginIdentity:
         """Returns the service account of a token.
 
@@ -126,9 +130,12 @@ class KubernetesValidator:
         finally:
             self._waiting -= 1
 
-    async def _review(self, token: str) -> _Account:
+    async def _status_of(self, token: str) -> _Status:
         request = {"apiVersion": _API, "kind": "TokenReview", "spec": {"token": token}}
-        status = (await self._call(f"/apis/{_API}/tokenreviews", _Review, request)).status
+        return (await self._call(f"/apis/{_API}/tokenreviews", _Review, request)).status
+
+    async def _review(self, token: str) -> _Account:
+        status = await self._status_of(token)
         if status.error or not status.authenticated:
             reason = (
                 status.error.replace(token, "<hidden>")[:200] or "service account jwt not valid"

@@ -30,7 +30,7 @@ def usable_chain(
     nodes, usable = chain.nodes or {}, []
     router = nodes[chain.start_node]
     for route in router.routes or ():
-        if route.definition and (problem := _problem(route.definition, shares_routes)):
+        if route.definition and (problem := route_problem(route.definition, shares_routes)):
             name = chain.service_name
             log.error("a route is left out, so correct the service-router of %s: %s", name, problem)
         else:
@@ -38,7 +38,7 @@ def usable_chain(
     return replace(chain, nodes={**nodes, chain.start_node: replace(router, routes=usable)})
 
 
-def _problem(route: ServiceRoute, shares_routes: bool) -> str:
+def route_problem(route: ServiceRoute, shares_routes: bool) -> str:
     """Returns what is wrong with a route, or ""."""
     match = (route.match and route.match.http) or ServiceRouteHTTPMatch()
     if route.destination and not route.destination.prefix_rewrite.isprintable():

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO
@@ -14,20 +14,35 @@ from proconsul.cluster.versions import Support, level_of_version, support_of
 from proconsul.config import support
 from proconsul.config.load import load_config
 from proconsul.config.merge import merge
+from proconsul.config.model import AgentConfig
 from proconsul.config.sources import ConfigSource, read_paths
+from proconsul.domain.acl.raw_envoy import raw_settings_of
+from proconsul.domain.catalog import HealthCheck
 from proconsul.domain.levels import Level
 from proconsul.envoy.escape_hatches import unreadable_resources
 from proconsul.raft.snapshot_archive import read_archive
 from proconsul.state import peerings
 from proconsul.state.errors import FsmError
 from proconsul.state.portability import examine, proxy_configs, unshareable
+from proconsul.state.store import Store
+from proconsul.state.table import POLICIES
 from proconsul.state.tables import Tables
+from proconsul.util.address import Address
 from proconsul.util.errors import ConfigError
 from proconsul.util.steps import run_to_completion
 from proconsul.util.unsupported import DATAPLANE
 
 PROCONSUL = "proconsul"
 """Takes the place of the version of an agent that has been replaced already."""
+_RISKY_CHECKS = ("http", "grpc", "h2ping", "script", "docker")
+"""Their result here depends on certificates, headers or settings that the catalog does not show."""
+_FLAGS = {
+    "data_dir": "data-dir",
+    "datacenter": "datacenter",
+    "node_name": "node",
+    "server": "server",
+    "bind_addr": "bind",
+}
 
 
 class Member(Struct, frozen=True):
@@ -35,6 +50,10 @@ class Member(Struct, frozen=True):
     version: str
     role: str
     """`server`, `client` or `remote server`."""
+    datacenter: str = ""
+    address: Address = ("", 0)
+    """The RPC port of a server."""
+    uses_tls: bool = False
 
     @property
     def support(self) -> Support:
@@ -42,7 +61,7 @@ class Member(Struct, frozen=True):
 
 
 class Findings(Struct):
-    """The result of all checks. It contains no secrets."""
+    """The result of all checks. Only `store` and `config`, from which they follow, contain secrets."""
 
     members: list[Member] = field(default_factory=list)
     missing: dict[str, set[str]] = field(default_factory=dict)
@@ -51,6 +70,20 @@ class Findings(Struct):
     unchecked: list[str] = field(default_factory=list)
     """What could not be read, and might be an obstacle."""
     warnings: list[str] = field(default_factory=list)
+    differences: dict[str, list[str]] = field(default_factory=dict)
+    """The objects that each deliberate difference affects."""
+    other_agents: list[str] = field(default_factory=list)
+    """The agents of Consul whose files were not seen."""
+    rehearsed: str = ""
+    """The node whose start was rehearsed."""
+    gateways: list[Address] = field(default_factory=list)
+    """The mesh gateways that lead to other datacenters' servers."""
+    store: Store = field(default_factory=Store)
+    config: AgentConfig | None = None
+
+    @property
+    def has_acls(self) -> bool:
+        return bool(POLICIES.rows(self.store.tables))
 
     @property
     def verdict(self) -> str:
@@ -87,8 +120,13 @@ class Findings(Struct):
         for feature, entries in ineffective:
             self._lacks(feature, entries)
         self.members = self.members or _members_in(tables)
+        self.store.replace_all(tables)
         self._check_quorum(tables)
         self._check_mesh(tables)
+        if holders := sorted({session.node for session in tables.sessions.values()}):
+            self.warnings.append(
+                f"Stopping an agent can end its sessions and locks. These have some: {', '.join(holders)}"
+            )
 
     def _check_quorum(self, tables: Tables) -> None:
         levels = (level_of_version(server.version) for server in self.consul_servers)
@@ -130,20 +168,53 @@ class Findings(Struct):
             if problem := next(entry.problems(), ""):
                 self.warnings.append(f"{'/'.join(key)} could not be written again: {problem}")
 
-    def check_configuration(self, paths: Sequence[str]) -> None:
-        """Checks the files of one agent. Raises `OSError` if a path does not exist."""
+    def check_other_agents(self, *, are_checked: bool) -> None:
+        """Names the agents whose checks and tokens only their own machines know."""
+        tables = self.store.tables
+        done = {self.rehearsed, *(m.name for m in self.members if m.version == PROCONSUL)}
+        for key, node in sorted(tables.nodes.items()):
+            checks, services = tables.checks.get(key, {}).values(), tables.services.get(key, {})
+            if node.node in done or all(check.check_id != "serfHealth" for check in checks):
+                continue
+            self.other_agents.append(node.node)
+            risks = {f"{check.type} checks" for check in checks if check.type in _RISKY_CHECKS}
+            if self.has_acls and any(map(is_foreign_alias, checks)):
+                risks.add("alias checks")
+            if self.has_acls and any(any(raw_settings_of(row.proxy)) for row in services.values()):
+                risks.add("raw Envoy configuration")
+            if risks and not are_checked:
+                self.unchecked.append(
+                    f"{node.node} has {' and '.join(sorted(risks))}: run this there with -agent-only, and"
+                    " then here with -agents-checked"
+                )
+
+    def check_configuration(
+        self, paths: Sequence[str], agent_flags: Sequence[str], running: Mapping[str, object]
+    ) -> None:
+        """Checks the files and flags of one agent. Raises `OSError` if a path does not exist.
+
+        `running` has the values of settings that are often flags in a unit file.
+        """
         merged = merge(self._read(paths))
         refused = support.in_use(merged, support.UNSUPPORTED)
         for key in refused:
             self._lacks(support.UNSUPPORTED[key], [f"{key} in {merged.origin(key)}"])
         for key in support.in_use(merged, support.WITHOUT_EFFECT):
             self.warnings.append(f"The setting {key} has no effect: {support.WITHOUT_EFFECT[key]}")
-        if not paths:
-            self.warnings.append("No configuration files were checked: add -config-dir")
+        if not (paths or agent_flags):
+            self.unchecked.append(
+                "No configuration and no certificates were checked: add -config-dir"
+            )
         elif not refused:
             flags = [f"-config-file={path}" for path in paths]
-            try:  # data_dir is often a flag in the unit file
-                load_config([*flags, f"-data-dir={merged.get('data_dir', '.')}"], to_run_here=False)
+            flags += (
+                f"-{_FLAGS[key]}={value}"
+                for key, value in {"data_dir": ".", **running}.items()
+                if merged.get(key) is None
+            )
+            try:
+                self.config, warnings = load_config([*flags, *agent_flags], to_run_here=False)
+                self.warnings += warnings
             except ConfigError as error:
                 if str(error) not in self.obstacles:
                     self.obstacles.append(str(error))
@@ -163,12 +234,18 @@ class Findings(Struct):
         return sources
 
 
+def is_foreign_alias(check: HealthCheck) -> bool:
+    """Returns True for an alias check, unless it is that of a sidecar for its own service."""
+    return check.type == "alias" and not check.name.startswith("Connect Sidecar Aliasing")
+
+
 def _members_in(tables: Tables) -> list[Member]:
     """Returns the servers, and the clients that note their version in the catalog."""
     members = []
     for key, node in tables.nodes.items():
         if (server := tables.services.get(key, {}).get("consul")) is not None:
-            members.append(Member(node.node, (server.meta or {}).get("version", "?"), "server"))
+            build = (server.meta or {}).get("version", "?")
+            members.append(Member(node.node, build, "server", address=(node.address, server.port)))
         elif version := (node.meta or {}).get("consul-version"):
             members.append(Member(node.node, version, "client"))
     return members

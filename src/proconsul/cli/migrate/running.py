@@ -1,4 +1,4 @@
-"""Reads a running datacenter for `migrate check`, only by GET requests.
+"""Reads a running datacenter for `migrate check`.
 
 The state comes from a snapshot, because ACLs either deny that or allow all of it. Lists would be filtered
 silently.
@@ -13,15 +13,64 @@ from typing import Any
 
 from proconsul.cli.client import ApiError, Client
 from proconsul.cli.migrate.findings import PROCONSUL, Findings, Member
+from proconsul.cli.migrate.this_agent import Rehearsal, belongs_to
 from proconsul.cluster.versions import version_in
+from proconsul.util.errors import ProconsulError
 
 _LEFT = 3
 
 
-def check_running(findings: Findings, client: Client) -> None:
-    """Raises `CommandError` if the agent cannot be reached, and `ArchiveError`."""
+def check_agent(
+    findings: Findings, client: Client, paths: list[str], flags: list[str], *, agent_only: bool
+) -> None:
+    """Checks the members, and the agent's files. Raises `CommandError` if it cannot be reached, `OSError`."""
+    agent: dict[str, Any] = {}
     with _reading(findings, "The members"):
-        _check_members(findings, client)
+        agent = client.get("/v1/agent/self")
+        _check_members(findings, client, agent, needs_wan=not agent_only)
+    findings.check_configuration(paths, flags, _settings_of(agent) if agent else {})
+    if not agent or (config := findings.config) is None:
+        return
+    name = agent["Config"]["NodeName"]
+    if not belongs_to(config, agent):
+        findings.unchecked.append(
+            f"{config.data_dir} is not the data directory of {name}, or may not be read: run this on"
+            " its machine, as its user"
+        )
+        return
+    try:
+        with _reading(findings, "The agent's services, checks and tokens"):
+            if config.federates_through_gateways:
+                findings.gateways = _gateways(client, config.datacenter)
+            Rehearsal(findings, client, config).run(agent)
+            findings.rehearsed = name
+    except ProconsulError as error:
+        findings.obstacles.append(f"The agent would not start: {error}")
+    except OSError as error:
+        findings.unchecked.append(f"The data directory could not be read: {error}")
+
+
+def _settings_of(agent: dict[str, Any]) -> dict[str, object]:
+    config, debug = agent["Config"], agent["DebugConfig"]
+    return {
+        "data_dir": debug["DataDir"] or ".",
+        "datacenter": config["Datacenter"],
+        "node_name": config["NodeName"],
+        "server": config["Server"],
+        "bind_addr": debug["BindAddr"],
+    }
+
+
+def _gateways(client: Client, datacenter: str) -> list[tuple[str, int]]:
+    rows = client.get("/v1/internal/federation-states/mesh-gateways").get(datacenter) or ()
+    return [
+        (row["Service"]["Address"] or row["Node"]["Address"], row["Service"]["Port"])
+        for row in rows
+    ]
+
+
+def check_servers(findings: Findings, client: Client) -> None:
+    """Raises `CommandError` if the agent cannot be reached, and `ArchiveError`."""
     with _reading(findings, "The health of the servers"):
         try:
             client.get("/v1/operator/autopilot/health")
@@ -46,12 +95,13 @@ def _reading(findings: Findings, what: str) -> Iterator[None]:
         findings.unchecked.append(f"{what} could not be read: {reason}")
 
 
-def _check_members(findings: Findings, client: Client) -> None:
-    agent = client.get("/v1/agent/self")
+def _check_members(
+    findings: Findings, client: Client, agent: dict[str, Any], *, needs_wan: bool
+) -> None:
     datacenter, stats = agent["Config"]["Datacenter"], agent["Stats"]
     for pool in ("lan", "wan"):
         if f"serf_{pool}" not in stats:
-            if len(client.get("/v1/catalog/datacenters")) > 1:
+            if needs_wan and len(client.get("/v1/catalog/datacenters")) > 1:
                 findings.unchecked.append(
                     "Only servers know the WAN pool: name one with -http-addr"
                 )
@@ -72,4 +122,11 @@ def _member(row: dict[str, Any], pool: str) -> Member:
     tags = row["Tags"]
     role = "server" if tags.get("role") == "consul" else "client"
     version = PROCONSUL if "proconsul" in tags else version_in(tags)
-    return Member(row["Name"], version, role if pool == "lan" else "remote server")
+    return Member(
+        row["Name"],
+        version,
+        role if pool == "lan" else "remote server",
+        tags.get("dc", ""),
+        (row["Addr"], int(tags.get("port", 0))),
+        "use_tls" in tags,
+    )

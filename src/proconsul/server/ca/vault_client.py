@@ -76,6 +76,14 @@ class VaultClient:
                 raise
         return (await self._send(await self._replace_token(token), *request)).data or VaultData()
 
+    async def probe(self) -> None:
+        """Tries the connection and the token. It does not log in, which could use up a secret ID."""
+        if self._token:
+            await self._send(self._token, self._access.namespace, "auth/token/lookup-self")
+        else:
+            await asyncio.to_thread(self._credentials)
+            await self._send("", "", "sys/seal-status")
+
     async def renew_token(self) -> int:
         """Extends the token's life if possible. Returns the seconds left, or 0 if it never expires."""
         namespace = self._access.namespace

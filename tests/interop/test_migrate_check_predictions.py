@@ -1,0 +1,14 @@
+"""What `migrate check` predicts for a client of Consul is compared with what then happens."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from agent_support import THEIRS, needs_consul
+from migration_rehearsal import check_predictions
+
+pytestmark = needs_consul
+
+
+def test_exactly_the_services_that_it_names_are_lost(tmp_path: Path) -> None:
+    check_predictions(THEIRS, tmp_path)
