@@ -102,5 +102,6 @@ def test_missing_features_are_restored_only_by_force(tmp_path: Path) -> None:
 def test_exactly_the_services_that_it_names_are_lost(tmp_path: Path) -> None:
     with socket.socket(type=socket.SOCK_DGRAM) as silent:
         silent.bind(("127.0.0.1", 0))
+        # Consul 1.16.4 waits for ever for a response, and keeps the initial status.
         udp = {"UDP": f"127.0.0.1:{silent.getsockname()[1]}", "Timeout": "100ms"}
-        check_predictions(current(), tmp_path, udp=udp)
+        check_predictions(current(), tmp_path, udp=udp | {"Status": "passing"})

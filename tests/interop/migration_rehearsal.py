@@ -18,7 +18,7 @@ from proconsul.testing.certs import CertificateFiles, TestAuthority
 
 ROOT = "00000000-0000-4000-8000-000000000001"
 _ACL = {"enabled": True, "default_policy": "deny", "token_ttl": "1ms"}
-_LOST = {"redirected", "alias", "revoked", "raw", "forgotten"}
+_LOST = {"redirected", "alias", "revoked", "raw", "forgotten", "unreported", "edge"}
 
 
 class _Guarded(BaseHTTPRequestHandler):
@@ -95,6 +95,8 @@ def check_predictions(consul: tuple[str, ...], path: Path, **harmless: dict[str,
         usual = {"Interval": "1s", "Header": {"X-Key": [ROOT]}}
         checks = {
             "plain": {"HTTP": f"http://{near}/"},
+            "twofold": {"HTTP": f"http://{near}/", "TCP": "127.0.0.1:1"},
+            "wildcard": {"TCP": near.replace("127.0.0.1", "[::]")},
             "redirected": {"HTTP": f"http://{near}/to/{far}"},
         }
         for name, check in (checks | harmless).items():
@@ -102,8 +104,10 @@ def check_predictions(consul: tuple[str, ...], path: Path, **harmless: dict[str,
         _register(server, client, "alias", Check={"AliasService": "plain"})
         proxy = {"DestinationServiceName": "raw", "Config": {"envoy_tracing_json": "{}"}}
         _register(server, client, "raw", Kind="connect-proxy", Port=1, Proxy=proxy)
+        _register(server, client, "edge", Kind="mesh-gateway", Port=2)
+        _register(server, client, "unreported", Check={"TTL": "1h", "Status": "passing"})
         accessor = _register(server, client, "revoked")
-        kept = {"consul", "plain", *harmless}
+        kept = {"consul", "plain", "twofold", "wildcard", *harmless}
         until(lambda: _healthy(server) == kept | _LOST)
         server.request("DELETE", f"/v1/acl/token/{accessor}")
         until(lambda: server.get("/v1/operator/autopilot/health"))
@@ -127,8 +131,10 @@ def check_predictions(consul: tuple[str, ...], path: Path, **harmless: dict[str,
         client.start()
         until(
             lambda: all(
-                row["Output"] for row in client.get(f"/v1/agent/checks?token={ROOT}").values()
+                row["Output"]
+                for row in client.get(f"/v1/agent/checks?token={ROOT}").values()
+                if row["Type"] != "ttl"
             )
         )
-        # Only our servers refuse raw Envoy configuration.
-        until(lambda: _healthy(server) == kept | {"raw"})
+        # Only our servers refuse these two.
+        until(lambda: _healthy(server) == kept | {"raw", "edge"})

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from proconsul.acl.auth.validators import build_validator
 from proconsul.agent.proxies.patterns import route_problem
-from proconsul.cli.migrate.findings import Findings, is_foreign_alias
+from proconsul.cli.migrate.findings import Findings, is_foreign_alias, is_renamed_gateway
 from proconsul.domain.acl.parsing import parse_rules
 from proconsul.domain.acl.raw_envoy import raw_settings_of
 from proconsul.domain.acl.rules import RulesError, Syntax
@@ -196,11 +196,7 @@ DIFFERENCES = (
     ),
     Difference(
         "Registering a mesh gateway needs more than service:write",
-        _with_acls(
-            _services(
-                lambda row: row.kind == MESH_GATEWAY and not row.service.startswith(MESH_GATEWAY)
-            )
-        ),
+        _with_acls(_services(is_renamed_gateway)),
     ),
     Difference(
         "Raw Envoy configuration needs mesh:write",
@@ -243,7 +239,10 @@ DIFFERENCES = (
     Difference(
         "Autopilot removes a dead server only if there are at least four voters", _small_quorum
     ),
-    Difference("Servers take scheduled snapshots themselves", _setting("snapshot_agent")),
+    Difference(
+        "Servers take scheduled snapshots themselves",
+        _setting("snapshot_agent", "snapshot_agent.enabled"),
+    ),
     Difference(
         "A check that is redirected to another host does not send its headers there",
         _checks(lambda check: check.type == "http"),

@@ -17,7 +17,8 @@ from proconsul.config.merge import merge
 from proconsul.config.model import AgentConfig
 from proconsul.config.sources import ConfigSource, read_paths
 from proconsul.domain.acl.raw_envoy import raw_settings_of
-from proconsul.domain.catalog import HealthCheck
+from proconsul.domain.bounds import excess_in_service
+from proconsul.domain.catalog import MESH_GATEWAY, HealthCheck, NodeService
 from proconsul.domain.levels import Level
 from proconsul.envoy.escape_hatches import unreadable_resources
 from proconsul.raft.snapshot_archive import read_archive
@@ -159,6 +160,11 @@ class Findings(Struct):
             proxies = [f"service/{key} on {node}" for key, row in services.items() if row.kind]
             if proxies and not has_agent:
                 self._lacks(DATAPLANE, proxies)
+            self.obstacles += (
+                f"service/{key[:200]} on {node} could not be registered again: {problem}"
+                for key, row in services.items()
+                if (problem := excess_in_service(row))
+            )
         for name, config in proxy_configs(tables):
             for setting in unreadable_resources(config):
                 self.obstacles.append(
@@ -182,6 +188,8 @@ class Findings(Struct):
                 risks.add("alias checks")
             if self.has_acls and any(any(raw_settings_of(row.proxy)) for row in services.values()):
                 risks.add("raw Envoy configuration")
+            if self.has_acls and any(map(is_renamed_gateway, services.values())):
+                risks.add("a mesh gateway with a name of its own")
             if risks and not are_checked:
                 self.unchecked.append(
                     f"{node.node} has {' and '.join(sorted(risks))}: run this there with -agent-only, and"
@@ -237,6 +245,11 @@ class Findings(Struct):
 def is_foreign_alias(check: HealthCheck) -> bool:
     """Returns True for an alias check, unless it is that of a sidecar for its own service."""
     return check.type == "alias" and not check.name.startswith("Connect Sidecar Aliasing")
+
+
+def is_renamed_gateway(service: NodeService) -> bool:
+    """Returns True for a mesh gateway whose token needs more than `service:write`."""
+    return service.kind == MESH_GATEWAY and not service.service.startswith(MESH_GATEWAY)
 
 
 def _members_in(tables: Tables) -> list[Member]:

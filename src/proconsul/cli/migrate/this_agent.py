@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import json
-from functools import cache
+import time
+from collections.abc import Callable
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -22,6 +24,7 @@ from proconsul.app import build
 from proconsul.cli.client import ApiError, Client
 from proconsul.cli.migrate.findings import Findings
 from proconsul.config.model import AgentConfig
+from proconsul.domain.acl.gateways import needs_existing_gateway
 from proconsul.domain.acl.raw_envoy import raw_settings_of
 from proconsul.domain.catalog import CRITICAL, PASSING, WARNING, NodeService
 from proconsul.domain.definitions import CheckType
@@ -44,6 +47,24 @@ class _Check(NamedTuple):
     service_id: str
     token: str
     is_configured: bool
+
+
+class _RemoteToken(NamedTuple):
+    """The `GatewayPermissions` of a token, as the running agent reports them."""
+
+    allows: Callable[[str, str, str], bool]
+
+    def mesh_write(self) -> bool:
+        return self.allows("mesh", "", "write")
+
+    def service_write(self, name: str) -> bool:
+        return self.allows("service", name, "write")
+
+    def agent_read(self, node: str) -> bool:
+        return self.allows("agent", node, "read")
+
+    def reads_whole_catalog(self) -> bool:
+        return self.allows("node", "", "read") and self.allows("service", "", "read")
 
 
 def belongs_to(config: AgentConfig, agent: dict[str, Any]) -> bool:
@@ -69,6 +90,7 @@ class Rehearsal:
         self._services: dict[str, NodeService] = {}
         self._service_tokens: dict[str, str] = {}
         self._checks: dict[str, _Check] = {}
+        self._files = Persisted(self._settings.data_dir)
         self._allows = cache(self._authorize)
         self._read_configured()
         self._read_stored()
@@ -91,11 +113,10 @@ class Rehearsal:
             )
 
     def _read_stored(self) -> None:
-        files = Persisted(self._settings.data_dir)
-        for stored in files.services():
+        for stored in self._files.services():
             self._services.setdefault(stored.service.id, stored.service)
             self._service_tokens.setdefault(stored.service.id, stored.token)
-        for row in files.checks():
+        for row in self._files.checks():
             check = _Check(row.chk_type, row.check.service_id, row.token, row.source == LOCAL)
             self._checks.setdefault(row.check.check_id, check)
 
@@ -114,9 +135,23 @@ class Rehearsal:
                 self._findings.obstacles.append(f"The check {check_id} would not work: {problem}")
             elif check.how and check.how.kind in _NETWORK_CHECKS and check_id in running:
                 probed[check_id] = check.how
+            elif running.get(check_id, {}).get("Status") == PASSING and self._lacks_report(
+                check_id
+            ):
+                self._findings.obstacles.append(
+                    f"The check {check_id} has only its initial status, and would be critical after a"
+                    " restart: let its application report once"
+                )
         asyncio.run(self._probe(probed, running))
         if self._config.acl.enabled:
             self._check_own_tokens()
+
+    def _lacks_report(self, check_id: str) -> bool:
+        how, _, _, is_configured = self._checks[check_id]
+        if how is None or not how.ttl_ns or (is_configured and how.status == PASSING):
+            return False
+        report = self._files.report(check_id)
+        return report is None or report.expires <= time.time()
 
     def _compare(self, noun: str, ours: dict[str, Any], agent: dict[str, Any]) -> dict[str, Any]:
         """Returns the services or checks of the running agent, by ID."""
@@ -143,6 +178,10 @@ class Rehearsal:
                 return _lacks(token, f"service:write on {name}")
         if reason := unsupported_in_service(service):
             return reason
+        if needs_existing_gateway(
+            service, self._config.node_name, _RemoteToken(partial(self._allows, token))
+        ):
+            return _lacks(token, "mesh:write, which the first mesh gateway with this name needs")
         for setting, _ in raw_settings_of(service.proxy):
             if not self._allows(token, "mesh", "", "write"):
                 return _lacks(token, f"mesh:write, which {setting} needs here")
@@ -181,6 +220,7 @@ class Rehearsal:
                     f"The check {check_id} is critical, so it was not compared"
                 )
                 return
+            status, output = theirs, ""
             for _ in range(2):  # one failure may be chance
                 async with slots:
                     status, output = await probes.probe(CheckSpec(check_id, checks[check_id]))

@@ -7,14 +7,24 @@ get calls only through a config entry with their name, which needs `mesh = "writ
 
 from __future__ import annotations
 
-from proconsul.domain.acl.authorizer import Authorizer
+from typing import Protocol
+
 from proconsul.domain.catalog import MESH_GATEWAY, NodeService
 from proconsul.domain.errors import PermissionDeniedError
 
 _SIDECAR = "-sidecar-proxy"
 
 
-def needs_existing_gateway(service: NodeService, node: str, authorizer: Authorizer) -> bool:
+class GatewayPermissions(Protocol):
+    """The part of an `Authorizer` that the rule needs. `migrate check` asks Consul for it instead."""
+
+    def mesh_write(self) -> bool: ...
+    def service_write(self, name: str, /) -> bool: ...
+    def agent_read(self, node: str, /) -> bool: ...
+    def reads_whole_catalog(self) -> bool: ...
+
+
+def needs_existing_gateway(service: NodeService, node: str, authorizer: GatewayPermissions) -> bool:
     """Returns True if the token may register `service` only if a mesh gateway has its name already.
 
     That exception keeps the gateways of a migrated catalog working. The caller checks `service:write`.
