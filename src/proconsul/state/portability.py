@@ -6,7 +6,7 @@ All functions only read. Those that return `Steps` visit every instance and chec
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from typing import Any, NamedTuple
 
@@ -14,7 +14,9 @@ from proconsul.domain.acl.types import ACLAuthMethod, ACLBindingRule, ACLToken
 from proconsul.domain.catalog import NodeService, RegisterRequest
 from proconsul.domain.config_entries.kinds import ENTRY_TYPES, ConfigEntry
 from proconsul.domain.config_entries.opaque import OpaqueEntry, lacking_fields
+from proconsul.domain.decoding import decode_large
 from proconsul.domain.errors import DomainError
+from proconsul.domain.kv import DirEntry
 from proconsul.domain.later_use import later_fields_in, unsupported_fields_in
 from proconsul.domain.levels import Level
 from proconsul.domain.messages import MessageType
@@ -47,16 +49,21 @@ class Ineffective(NamedTuple):
     """Sorted descriptions without secrets, such as `service-resolver/web: Redirect.Peer`."""
 
 
-def examine(chunks: Iterable[bytes]) -> tuple[Tables, list[Ineffective]]:
+def examine(
+    chunks: Iterable[bytes], on_key: Callable[[str], None] | None = None
+) -> tuple[Tables, list[Ineffective]]:
     """Returns a snapshot's state without the KV store, and all that would lose its effect here.
 
-    It blocks for as long as a restore of these records. Raises `FsmError`.
+    `on_key` gets the name of each key. It blocks for as long as a restore of these records.
+    Raises `FsmError`.
     """
     dropped: list[tuple[str, str]] = []
 
     def without_keys() -> Iterator[bytes]:
         for records in split_records(chunks):
             for record in records:
+                if on_key and record[0] == MessageType.KVS:
+                    on_key(decode_large(record[1:], DirEntry).key)
                 if record[0] == MessageType.REGISTER and _DROPPED.search(record):
                     request, unknown = decode_whole(record[1:], RegisterRequest)
                     dropped.extend(

@@ -16,6 +16,8 @@ from server_support import running, server_config
 from proconsul.cli.main import main
 from proconsul.cli.migrate.findings import Findings, Member
 from proconsul.domain.errors import DomainError
+from proconsul.domain.kv import DirEntry, KVSRequest
+from proconsul.domain.messages import MessageType, encode_command
 from proconsul.domain.operator import SnapshotOp, SnapshotRequest
 from proconsul.server.server import Server
 from proconsul.state.fsm import Fsm
@@ -95,3 +97,12 @@ def test_a_current_consul_without_virtual_ips_gets_a_warning(version: str) -> No
     findings = Findings([Member("a", version, "server")])
     findings.check_snapshot(io.BytesIO(archive_of(1, b"".join(Fsm().snapshot()))))
     assert ("transfer-leader" in str(findings.warnings)) == (version == "1.16.4")
+
+
+def test_keys_that_a_url_could_name_differently_are_found() -> None:
+    fsm, findings = Fsm(), Findings()
+    for index, key in enumerate(("a/b", "a/../b", "a "), 1):
+        request = KVSRequest(op="set", dir_ent=DirEntry(key=key))
+        fsm.apply(index, encode_command(MessageType.KVS, request))
+    findings.check_snapshot(io.BytesIO(archive_of(3, b"".join(fsm.snapshot()))))
+    assert findings.odd_keys == ["key/a ", "key/a/../b"]

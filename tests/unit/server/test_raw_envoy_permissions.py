@@ -10,6 +10,7 @@ from endpoint_support import may, registration
 from http_in_memory import HttpInMemory
 
 from proconsul.cli.envoy.bootstrap import AgentAddress, Bootstrap
+from proconsul.cli.envoy.settings import _sinks
 from proconsul.cli.envoy.template import from_template
 from proconsul.domain import catalog as c
 from proconsul.domain import txn
@@ -19,6 +20,7 @@ from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.config_entries.resolve import merged, request_for
 from proconsul.domain.config_entries.upstream_config import UpstreamConfiguration, UpstreamSettings
 from proconsul.domain.errors import PermissionDeniedError
+from proconsul.envoy.settings import Settings
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Method
 
@@ -132,3 +134,12 @@ def test_a_registration_cannot_add_json_to_an_operators_template(field: str) -> 
     bootstrap = Bootstrap(text, text, AgentAddress(), ("127.0.0.1", 1), service=text)
     usual = {**bootstrap.render(), "stats_flush_interval": text}
     assert from_template('{"a": "{{ .' + field + ' }}"}', bootstrap, usual) == {"a": text}
+
+
+def test_the_url_of_a_sink_cannot_quote_the_proxys_environment(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setenv("HOST_IP", "192.0.2.1")
+    monkeypatch.setenv("SECRET", "s3cret")
+    [sink] = _sinks(Settings({"envoy_statsd_url": "unix:///${HOST_IP}/${SECRET}"}))
+    assert "/192.0.2.1/${SECRET}" in str(sink)

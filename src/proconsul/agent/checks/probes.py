@@ -86,22 +86,22 @@ class Probes:
         """Runs a check once. Returns its status and output, also for failures."""
         spec = self._routed(spec)
         try:
-            if spec.how.script_args:
-                return await self._script(spec)
+            if spec.how.http:  # of several targets, Consul takes the first in this order
+                return await self._http(spec)
             if spec.how.tcp:
                 return await self._tcp(spec)
-            if spec.how.grpc:
-                return await self._grpc_health(spec)
             if spec.how.udp:
                 await udp_probe(*parse_host_port(spec.how.udp), spec.timeout_s or TIMEOUT_S)
                 return PASSING, f"UDP connect {spec.how.udp}: Success"
+            if spec.how.grpc:
+                return await self._grpc_health(spec)
+            if spec.how.script_args:
+                return await self._script(spec)
             if spec.how.h2ping:
                 return await self._ping(spec)
-            if spec.how.os_service:  # as Consul does outside of Windows
-                return WARNING, "checks with os_service work on Windows only"
-            return await self._http(spec)
         except (ProbeError, ValueError, OverflowError) as error:  # a port above 65535
             return CRITICAL, str(error)
+        return WARNING, "checks with os_service work on Windows only"  # as in Consul
 
     async def _tcp(self, spec: CheckSpec) -> tuple[str, str]:
         await tcp_probe(

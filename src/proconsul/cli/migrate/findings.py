@@ -79,6 +79,8 @@ class Findings(Struct):
     """The node whose start was rehearsed."""
     gateways: list[Address] = field(default_factory=list)
     """The mesh gateways that lead to other datacenters' servers."""
+    odd_keys: list[str] = field(default_factory=list)
+    """The keys that Consul and we may read differently in a URL. `store` has no keys."""
     store: Store = field(default_factory=Store)
     config: AgentConfig | None = None
 
@@ -114,7 +116,9 @@ class Findings(Struct):
             read_archive(archive, state)
             state.seek(0)
             try:
-                tables, ineffective = examine(iter(partial(state.read, 1 << 20), b""))
+                tables, ineffective = examine(
+                    iter(partial(state.read, 1 << 20), b""), self._note_key
+                )
             except FsmError as error:
                 self.obstacles.append(str(error))
                 return
@@ -128,6 +132,10 @@ class Findings(Struct):
             self.warnings.append(
                 f"Stopping an agent can end its sessions and locks. These have some: {', '.join(holders)}"
             )
+
+    def _note_key(self, key: str) -> None:
+        if key != key.strip() or "//" in key or ".." in key.split("/"):
+            self.odd_keys.append(f"key/{key}")
 
     def _check_quorum(self, tables: Tables) -> None:
         levels = (level_of_version(server.version) for server in self.consul_servers)
