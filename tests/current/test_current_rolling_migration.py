@@ -8,6 +8,7 @@ The secondary goes first in both directions, so that each program is the other's
 from __future__ import annotations
 
 import re
+import subprocess
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -18,7 +19,7 @@ from typing import Any
 import pytest
 from deployment_checks import acl_replication_tells_the_truth, leaf_chains
 from deployments import CURRENT, OURS
-from e2e_support import command, first_servers, leader_of, nothing_exchanged, settles, status_shows
+from e2e_support import first_servers, leader_of, nothing_exchanged, settles, status_shows
 from meshed_federation import MeshedFederation, federation_spec
 from migration_load import Applications, Seen
 from migration_steps import replace
@@ -84,8 +85,10 @@ def _check_says_safe(world: World, server: Host) -> None:
     assert world.spec.acl is not None
     config = world.directory / server.label / "agent.json"
     flags = f"-token={world.spec.acl.master}", f"-config-file={config}"
-    status, report = command(world, server, "migrate", "check", *flags)
-    assert status == 0, report
+    # It connects to the servers, so it has to run in their network.
+    argv = world.network.command(server, [*world.programs.proconsul(), "migrate", "check", *flags])
+    done = subprocess.run(argv, capture_output=True, text=True, timeout=WAIT_TIMEOUT_S, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
 
 
 @contextmanager

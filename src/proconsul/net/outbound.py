@@ -41,6 +41,8 @@ def _tls_loop() -> LoopThread:
 
 async def addresses_of(host: str) -> list[str]:
     """Returns the IP addresses of a host, at least one. Raises OSError."""
+    if host == "::":  # Go tries both families
+        return ["::", "0.0.0.0"]
     if not host or is_ip(host):
         return [host or "127.0.0.1"]  # as in Go, ":80" is a port of this machine
     lookup = functools.partial(socket.getaddrinfo, host, None, type=socket.SOCK_STREAM)

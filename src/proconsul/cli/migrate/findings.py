@@ -251,8 +251,8 @@ class Findings(Struct):
 
 
 def is_foreign_alias(check: HealthCheck) -> bool:
-    """Returns True for an alias check, unless it is that of a sidecar for its own service."""
-    return check.type == "alias" and not check.name.startswith("Connect Sidecar Aliasing")
+    """Returns True for an alias check, unless it is that of a sidecar, which follows its own service."""
+    return check.type == "alias" and not check.service_id.endswith("-sidecar-proxy")
 
 
 def is_renamed_gateway(service: NodeService) -> bool:

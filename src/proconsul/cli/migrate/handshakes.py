@@ -87,6 +87,8 @@ def _load_files(findings: Findings, config: AgentConfig) -> TlsContexts | None:
             _accept_own_certificate(tls)
         if config.addresses.https and not config.auto_encrypt.tls:
             secure_ports.https_context(config.tls_https)
+        if config.addresses.grpc_tls and config.tls_grpc.cert_file:
+            secure_ports.grpc_context(config.tls_grpc)
     except (ConfigError, ssl.SSLError) as error:
         findings.obstacles.append(f"proconsul would refuse this agent's certificates: {error}")
         return None

@@ -210,7 +210,7 @@ class Rehearsal:
         return "" if may_read else _lacks(check.token, f"service:read on {followed.service}")
 
     async def _probe(self, checks: dict[str, CheckType], running: dict[str, Any]) -> None:
-        probes = Probes(self._settings.check_tls, self._settings.grpc_probe)
+        probes = Probes(tls := build.check_tls(self._config, None))
         slots, findings = asyncio.Semaphore(PROBES_MAX), self._findings
 
         async def compare(check_id: str) -> None:
@@ -233,6 +233,10 @@ class Rehearsal:
             if running[check_id].get("ExposedPort"):
                 findings.unchecked.append(
                     f"The check {check_id} fails without its sidecar: {output}"
+                )
+            elif tls and self._config.auto_encrypt.tls:
+                findings.unchecked.append(
+                    f"The check {check_id} fails without the certificate of auto_encrypt: {output}"
                 )
             else:
                 findings.obstacles.append(
