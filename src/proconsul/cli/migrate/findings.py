@@ -241,6 +241,8 @@ class Findings(Struct):
         for path in map(Path, paths):
             path.stat()
             for file in sorted(filter(Path.is_file, path.iterdir())) if path.is_dir() else [path]:
+                if file != path and file.suffix not in (".hcl", ".json"):
+                    continue
                 try:
                     sources += read_paths([str(file)], "", [])
                 except ConfigError as error:
