@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import logging
 import socket
 import ssl
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from proconsul.net import trust
 from proconsul.runtime.loops import LoopThread
@@ -23,6 +24,8 @@ from proconsul.util.address import host_port, is_ip
 from proconsul.util.gourl import Url
 
 T = TypeVar("T")
+
+log = logging.getLogger("proconsul.tcp")
 
 LOOKUPS_MAX = 32
 """How many names are looked up concurrently. Threads are started only when they are needed."""
@@ -37,6 +40,17 @@ def _lookups() -> WorkerPool:
 @functools.cache
 def _tls_loop() -> LoopThread:
     return LoopThread("tls-checks")
+
+
+def _report(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """Omits the tracebacks that asyncio and uvloop print for some failed connections.
+
+    The caller of `converse` has already received the error.
+    """
+    if "transport" in context or isinstance(context.get("exception"), OSError):
+        log.debug("%s: %s", context["message"], context.get("exception"))
+    else:
+        loop.default_exception_handler(context)
 
 
 async def addresses_of(host: str) -> list[str]:
@@ -65,6 +79,8 @@ async def converse(
     """
 
     async def connected() -> T:
+        if tls is not None:
+            asyncio.get_running_loop().set_exception_handler(_report)
         if proxy is None:
             reader, writer = await _connection(host, port, tls, server_name)
         else:
