@@ -23,7 +23,7 @@ from proconsul.cli.migrate.findings import Findings, Member
 from proconsul.config.model import AgentConfig
 from proconsul.domain.acl.types import ACLAuthMethod
 from proconsul.domain.server_names import server_name
-from proconsul.domain.vault_config import approle_params, parse_vault
+from proconsul.domain.vault_config import auth_params, parse_vault
 from proconsul.net.tcp import ConnectError, connect
 from proconsul.net.tls import client_handshake
 from proconsul.net.tls_config import TlsContexts
@@ -161,7 +161,7 @@ def _other_peers(findings: Findings, scope: TaskScope) -> Iterator[Attempt]:
         yield "the issuer of auto_config", lambda: JwtValidator(rules.jwt, scope.spawn).probe()
     ca = next(iter(tables.ca_config.values()), None)
     if ca and ca.provider == "vault":
-        own_files = approle_params(config.connect.ca_config if config else {}).values()
+        own_files = auth_params(config.connect.ca_config if config else {}).values()
         yield "the mesh's CA", lambda: VaultClient(parse_vault(ca.config).access, own_files).probe()
 
 
