@@ -43,7 +43,7 @@ SUBJECTS = {
     "the query": "nearest",
 }
 """The name in the examples for each subject of a permission. Rules are for exactly these names."""
-ONLY_ON_SERVERS = ("/v1/operator/keyring", "/v1/internal/federation-status")
+ONLY_ON_SERVERS = ("/v1/internal/federation-status",)
 STREAMS = ("/v1/agent/monitor", "/v1/agent/metrics/stream")
 WEB_2 = {"Name": "web", "ID": "web-2", "Check": {"TTL": "1h", "Status": "passing"}}
 INGRESS = {

@@ -426,6 +426,11 @@ def validate(
     rules.federation()
     rules.tls()
     rules.unique_addresses()
+    ports = (config.tls, config.tls_https, config.tls_grpc)
+    if all(port.min_version == "tls13" for port in ports) and any(
+        port.cipher_suites for port in ports
+    ):
+        rules.warn("tls_cipher_suites has no effect: TLS 1.3 cipher suites are not configurable")
     if not config.addresses.client:
         rules.warn(
             "client_addr is empty, client services (DNS, HTTP, HTTPS, GRPC) will not be listening for"

@@ -394,3 +394,11 @@ def test_join_is_another_name_for_retry_join() -> None:
     config, warnings = hcl('server = true retry_join = ["a"] start_join_wan = ["c"]', "-join=b")
     assert (config.join_lan.retry_join, config.join_wan.retry_join) == (("a", "b"), ("c",))
     assert "The 'start_join' field is deprecated. Use the 'retry_join' field instead." in warnings
+
+
+def test_insecure_cipher_suites_are_refused_and_idle_ones_cause_a_warning() -> None:
+    """Consul #12522."""
+    with pytest.raises(SettingError, match="unsupported cipher"):
+        hcl('tls_cipher_suites = "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256"')
+    suites = 'tls_cipher_suites = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"'
+    assert "not configurable" in hcl(f'tls_min_version = "tls13" {suites}').warnings[0]

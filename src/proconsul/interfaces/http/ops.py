@@ -12,7 +12,7 @@ from typing import Any
 from proconsul.agent.events import VERSION_MAX, FiredEvent, ReceivedEvent, check_event, encode_event
 from proconsul.domain.base import raw_bytes
 from proconsul.domain.definitions import multierror
-from proconsul.domain.errors import ACL_NOT_FOUND, DomainError
+from proconsul.domain.errors import ACL_NOT_FOUND
 from proconsul.domain.golang.parse import (
     parse_fields,
 )
@@ -66,8 +66,6 @@ async def keyring(api: HttpApi, req: ApiRequest) -> Response:
                 "Bad request: Invalid use of local-only: local-only can only be set for list "
                 "requests"
             )
-    if not api.agent.settings.is_server:
-        raise DomainError("keyring operations must run against a server node")
     request = KeyringRequest(
         operation=_OPERATIONS[method],
         key=key,

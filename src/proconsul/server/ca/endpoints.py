@@ -155,7 +155,10 @@ class AutoEncryptEndpoints:
             if not (node := introduced_node(token)):
                 raise RequestError(f"{AUTO_ENCRYPT_OFF} without a token from auto_config")
         if request.datacenter not in ("", context.datacenter):
-            raise RequestError("insecure dialing prohibited between datacenters")
+            raise RequestError(
+                f"mismatched datacenter (client_dc='{request.datacenter[:64]}'"
+                f" server_dc='{context.datacenter}'); check client has same datacenter set as servers"
+            )
         roots = await context.call(
             methods.CONNECT_CA_ROOTS, o.DCSpecificRequest(datacenter=context.datacenter)
         )

@@ -114,11 +114,12 @@ def test_bad_key_requests(method: str, query: str, body: Any, text: str) -> None
     assert text in answer.body.decode()
 
 
-def test_keys_are_the_servers_business() -> None:
+def test_a_client_passes_keyring_requests_to_a_server() -> None:
+    """Consul #12442."""
     api, agent = answered([])
     agent.settings.is_server = False
     answer = get(api, "/v1/operator/keyring")
-    assert answer.body == b"keyring operations must run against a server node"
+    assert (answer.status, len(agent.calls)) == (200, 1)
 
 
 def test_an_event_is_fired_through_the_servers() -> None:

@@ -181,7 +181,7 @@ def test_auto_encrypt_asks_the_leader_with_the_callers_token() -> None:
     assert answer.manual_ca_roots == ["CA"]
     assert (methods.CONNECT_CA_SIGN, request) in asked
     elsewhere = _outcome(endpoints.sign(ca.CASignRequest(datacenter="dc2"), _call("")))
-    assert elsewhere == "insecure dialing prohibited between datacenters"
+    assert "mismatched datacenter (client_dc=" in elsewhere  # Consul #14832
     off = auto_encrypt(auto_encrypt=False)
     expected = "AutoEncrypt.AllowTLS must be enabled in order to use this endpoint"
     assert _outcome(off.sign(request, _call(""))) == expected
