@@ -442,10 +442,17 @@ def test_services_behind_gateways(pair: Pair) -> None:
         compare(pair, "GET", path)
     register(pair, "gw-b", "late")
     register(pair, "gw-b", "gw-c")
+    # Since Consul #13958, the wildcard of an ingress gateway matches only services in the mesh.
+    assert pair[0].get("/v1/health/ingress/late") == []
+    for name in ("late", "gw-c"):
+        native = {"ID": f"{name}-native", "Service": name, "Port": 8, "Connect": {"Native": True}}
+        body = {"Node": "gw-b", "Address": "9.9.9.9", "Service": native}
+        compare(pair, "PUT", "/v1/catalog/register", body)
     register(pair, "gw-b", "exit", "terminating-gateway")
     for path in GATEWAY_READS:
         compare(pair, "GET", path)
-    compare(pair, "PUT", "/v1/catalog/deregister", {"Node": "gw-b", "ServiceID": "late"})
+    for instance in ("late-native", "late"):
+        compare(pair, "PUT", "/v1/catalog/deregister", {"Node": "gw-b", "ServiceID": instance})
     compare(pair, "PUT", CONFIG, {"Kind": "service-defaults", "Name": "gw-c", "Protocol": "tcp"})
     for path in GATEWAY_READS:
         compare(pair, "GET", path)

@@ -16,6 +16,7 @@ from proconsul.domain.config_entries.service_defaults import protocol_of
 from proconsul.domain.gateways import GatewayService
 from proconsul.state.catalog.queries import CatalogQueries
 from proconsul.state.config_entries import ConfigEntryQueries
+from proconsul.state.gateways import effective_links
 from proconsul.state.tables import GATEWAY_SERVICES, Tables
 from proconsul.state.watch import QueryResult, Watch, WatchRegistry
 from proconsul.util.gocase import go_lower
@@ -43,8 +44,7 @@ class GatewayQueries:
         index = self._watches.local_index(("gateways-of", go_lower(service))) or 1
         watch = Watch(self._watches, (GATEWAY_SERVICES,))
         names: dict[str, None] = {}
-        for key in sorted(t.gateway_names.get(go_lower(service), ())):
-            row = t.gateway_services[key]
+        for row in effective_links(t, t.gateway_names.get(go_lower(service), ())):
             if row.gateway_kind == INGRESS_GATEWAY:
                 index = max(index, row.modify_index)
                 names[row.gateway.name] = None
@@ -61,12 +61,12 @@ class GatewayQueries:
     def services_of(self, gateway: str) -> QueryResult[list[GatewayService]]:
         """Returns the services behind a gateway. A wildcard means all that have the listener's protocol."""
         t, name = self._tables(), go_lower(gateway)
-        index = max(t.max_index(GATEWAY_SERVICES), 1)
+        index = max(t.max_index(GATEWAY_SERVICES), self._watches.local_index(GATEWAY_SERVICES), 1)
         watch = Watch(self._watches, (GATEWAY_SERVICES,))
         entries = self._protocol(name)  # all entries have the same index and watch
-        stored, rows, uses_entries = t.gateway_services, [], False
-        for key in sorted(key for key in stored if key[0] == name and key[1] != WILDCARD):
-            row = stored[key]
+        keys = (key for key in t.gateway_services if key[0] == name and key[1] != WILDCARD)
+        rows, uses_entries = [], False
+        for row in effective_links(t, keys):
             is_wildcard = row.gateway_kind == INGRESS_GATEWAY and row.from_wildcard
             uses_entries |= is_wildcard
             if not is_wildcard or self._protocol(row.service.name).value == row.protocol:

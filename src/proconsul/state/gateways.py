@@ -2,11 +2,12 @@
 
 It follows the config entries of ingress and terminating gateways and, for wildcards, the catalog. By
 the rules of Consul 1.16, an ingress wildcard means the services in the mesh, and a terminating one those that
-are not native. By those of 1.8, both mean all services.
+are not native. By those of 1.8, both mean all services, and `effective_links` corrects that for readers.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from operator import attrgetter
 
 from msgspec import UNSET, UnsetType
@@ -31,7 +32,7 @@ from proconsul.domain.config_entries.kinds import (
     ServiceConfigEntry,
 )
 from proconsul.domain.gateways import GatewayService, services_behind
-from proconsul.state.tables import GATEWAY_SERVICES, InstanceKey, Tables, entry_key
+from proconsul.state.tables import GATEWAY_SERVICES, GatewayKey, InstanceKey, Tables, entry_key
 from proconsul.state.transaction import Transaction
 from proconsul.util.gocase import go_lower
 
@@ -45,6 +46,8 @@ def entry_written(
 ) -> None:
     """Must be called before a config entry is written. The gateway's services get `index`."""
     t = tx.t
+    if bool(_destination(entry)) != bool(_destination(existing)):
+        _wake_links(tx, go_lower(entry.name), *_KINDS)
     if _destination(entry):
         _destination_written(tx, entry.name, index)
     elif _destination(existing) and not t.has_current_rules:
@@ -93,6 +96,41 @@ def _gateway_kinds_for(t: Tables, name: str) -> set[str]:
     return kinds
 
 
+def effective_links(t: Tables, keys: Iterable[GatewayKey]) -> Iterator[GatewayService]:
+    """Yields the rows in order, except those that a wildcard matches only by the rules of Consul 1.8.
+
+    They stay in the table, because all replicas must derive the same rows and indexes.
+    """
+    named: dict[str, set[tuple[str, int]]] = {}
+    for gateway, name, port in sorted(keys):
+        row = t.gateway_services[gateway, name, port]
+        if row.from_wildcard and row.gateway_kind not in _gateway_kinds_for(t, name):
+            if gateway not in named:  # a wildcard also takes over the rows of named services
+                entry = t.config_entries.get(entry_key(row.gateway_kind, gateway))
+                links = services_behind(entry) if entry else ()
+                named[gateway] = {(go_lower(link.service.name), link.port) for link in links}
+            if (name, port) not in named[gateway] and not _is_destination(t, name):
+                continue
+        yield row
+
+
+def wake_wildcards(tx: Transaction, instance: NodeService) -> None:
+    """Wakes readers if `effective_links` depends on this instance, which must not be linked at present."""
+    t = tx.t
+    if WILDCARD not in t.gateway_names:
+        return
+    outside = "" if instance.connect.native else go_lower(instance.service)
+    for name, kind in ((connect_target(instance), INGRESS_GATEWAY), (outside, TERMINATING_GATEWAY)):
+        if name and kind not in _gateway_kinds_for(t, name):
+            _wake_links(tx, name, kind)
+
+
+def _wake_links(tx: Transaction, name: str, *kinds: str) -> None:
+    rows = (tx.t.gateway_services[key] for key in tx.t.gateway_names.get(name, ()))
+    if any(row.from_wildcard and row.gateway_kind in kinds for row in rows):
+        tx.raise_local(GATEWAY_SERVICES, ("gateways-of", name))
+
+
 def _service_kind(t: Tables, name: str) -> str | UnsetType:
     if go_lower(name) in t.service_names:
         return _SERVICE
@@ -106,6 +144,7 @@ def _is_destination(t: Tables, name: str) -> bool:
 def entry_deleted(tx: Transaction, kind: str, name: str) -> None:
     """Must be called before a config entry is deleted."""
     if kind == SERVICE_DEFAULTS and _is_destination(tx.t, name):
+        _wake_links(tx, go_lower(name), *_KINDS)
         _destination_vanished(tx, tx.t.config_entries[entry_key(kind, name)].name)
     if kind in _KINDS:
         _drop(tx, name)

@@ -5,7 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 from proconsul.domain.base import encode
-from proconsul.domain.catalog import DeregisterRequest, NodeService, RegisterRequest
+from proconsul.domain.catalog import (
+    ConnectProxyConfig,
+    DeregisterRequest,
+    NodeService,
+    RegisterRequest,
+    ServiceConnect,
+)
 from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.config_entries.messages import ConfigEntryRequest
 from proconsul.domain.messages import MessageType, encode_command
@@ -18,6 +24,7 @@ EDGE = {"Kind": "ingress-gateway", "Name": "edge", "Listeners": [
 EXIT = {"Kind": "terminating-gateway", "Name": "exit", "Services": [
     {"Name": "*", "SNI": "all"}, {"Name": "old", "SNI": "own"}]}  # fmt: skip
 HTTP = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
+NATIVE = ServiceConnect(native=True)
 
 
 class World:
@@ -34,8 +41,8 @@ class World:
         request = ConfigEntryRequest(op, "dc1", from_map(raw).normalize())
         return self.apply(MessageType.CONFIG_ENTRY, request)
 
-    def register(self, name: str, kind: str = "") -> None:
-        service = NodeService(id=name, service=name, kind=kind)
+    def register(self, name: str, kind: str = "", **fields: Any) -> None:
+        service = NodeService(id=name, service=name, kind=kind, **fields)
         request = RegisterRequest(node="n", address="1.1.1.1", service=service)
         assert self.apply(MessageType.REGISTER, request) is None
 
@@ -78,14 +85,44 @@ def test_wildcards_lead_to_what_is_there_and_to_what_comes() -> None:
 
 def test_wildcards_of_listeners_hide_other_protocols() -> None:
     w = World()
-    w.register("web")
-    w.register("db")
+    w.register("web", connect=NATIVE)
+    w.register("db", connect=NATIVE)
     w.entry(HTTP)
     w.entry({"Kind": "service-defaults", "Name": "db", "Protocol": "tcp"})
     assert w.entry(EDGE) is True
     assert w.names("edge") == ["db:90", "web:80"]
     w.entry({"Kind": "service-defaults", "Name": "db", "Protocol": "http"})
     assert w.names("edge") == ["db:80", "db:90", "web:80"], "a tcp listener may lead there still"
+
+
+def test_an_ingress_wildcard_matches_a_service_only_while_it_is_in_the_mesh() -> None:
+    """Consul #13958."""
+    w = World()
+    w.entry(HTTP)
+    w.entry(EDGE | {"Listeners": [{"Port": 80, "Protocol": "http", "Services": [{"Name": "*"}]}]})
+    w.register("web")
+    stored, gateways = dict(w.fsm.store.tables.gateway_services), w.fsm.store.gateways
+    assert w.names("edge") == []
+    w.register("side", "connect-proxy", proxy=ConnectProxyConfig(destination_service_name="web"))
+    assert (w.names("edge"), gateways.services_of("edge").index) == (["web:80"], w.index)
+    w.deregister("side")
+    assert (w.names("edge"), gateways.services_of("edge").index) == ([], w.index)
+    assert w.fsm.store.tables.gateway_services == stored
+
+
+def test_a_terminating_gateway_serves_a_native_service_only_by_name() -> None:
+    """Consul #13958."""
+    w = World()
+    w.entry(EXIT)
+    w.register("exit", "terminating-gateway")
+    w.register("web", connect=NATIVE)
+    w.register("old", connect=NATIVE)
+    assert w.names("exit") == ["old:0"]
+    found = run_to_completion(w.fsm.store.catalog.check_service_nodes("web", connect=True))
+    assert [row.service.id for row in found.value] == ["web"]
+    w.register("web")
+    assert w.names("exit") == ["old:0", "web:0"]
+    assert w.fsm.store.gateways.services_of("exit").index == w.index
 
 
 def test_an_equal_entry_changes_nothing_and_another_one_everything() -> None:

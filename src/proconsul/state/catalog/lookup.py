@@ -7,6 +7,7 @@ from itertools import chain
 
 from proconsul.domain.catalog import TERMINATING_GATEWAY
 from proconsul.state.catalog.indexes import service_index
+from proconsul.state.gateways import effective_links
 from proconsul.state.tables import (
     CHECKS,
     EXTINCTION,
@@ -109,5 +110,5 @@ def _own_index(t: Tables, service: str, *, checks: bool) -> int:
 
 def _terminating(t: Tables, service: str) -> list[str]:
     """Returns the terminating gateways of a service, also those without instances. Names are lower case."""
-    keys = sorted(t.gateway_names.get(service, ()))
-    return [key[0] for key in keys if t.gateway_services[key].gateway_kind == TERMINATING_GATEWAY]
+    rows = effective_links(t, t.gateway_names.get(service, ()))
+    return [go_lower(row.gateway.name) for row in rows if row.gateway_kind == TERMINATING_GATEWAY]

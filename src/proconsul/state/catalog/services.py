@@ -212,6 +212,7 @@ def own_addresses(service: NodeService) -> set[str]:
 
 def _link_service(tx: Transaction, key: InstanceKey, row: NodeService) -> None:
     """Adds an instance to the tables in which queries look it up."""
+    gateways.wake_wildcards(tx, row)
     name = sys.intern(row.service)  # queries compare the names of all instances
     tx.put(tx.group(tx.t.service_names, go_lower(row.service)), key, name)
     for tagged in _tagged(row):
@@ -237,6 +238,7 @@ def _unlink_service(tx: Transaction, key: InstanceKey, row: NodeService) -> None
         tx.ungroup(tx.t.connect_names, target, key)
         tx.raise_local(("connect", target))
         _note_respelling(tx, row)
+    gateways.wake_wildcards(tx, row)
 
 
 def _note_respelling(tx: Transaction, row: NodeService) -> None:
