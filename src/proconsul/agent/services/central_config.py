@@ -13,6 +13,8 @@ from collections.abc import Callable
 from msgspec import Struct, field
 from msgspec.structs import replace
 
+from proconsul.agent.services.persisted import Persisted
+from proconsul.agent.services.stored import StoredDefaults
 from proconsul.agent.sync.refusals import is_refusal
 from proconsul.agent.tokens import AgentTokens
 from proconsul.cluster.rate import Backoff
@@ -53,11 +55,13 @@ class CentralConfig:
         tokens: AgentTokens,
         changed: Callable[[NodeService, str], None],
         *,
+        files: Persisted,
         enabled: bool,
     ) -> None:
         """`changed(service, token)` is called when config entries change a registered service."""
         self._datacenter, self._caller, self._scope = datacenter, caller, scope
         self._tokens, self._changed, self._enabled = tokens, changed, enabled
+        self._files = files
         self._registered: dict[str, _Registered] = {}
         self._defaults: dict[str, ServiceConfigResponse] = {}
 
@@ -81,6 +85,10 @@ class CentralConfig:
         try:
             response = await self._caller(methods.CONFIG_ENTRY_RESOLVE_SERVICE_CONFIG, request)
         except (ProconsulError, TimeoutError) as error:
+            if not (
+                service.is_gateway or service.proxy.destination_service_id or is_refusal(error)
+            ):
+                return None  # as in Consul 1.8, it needs no server; its defaults follow later
             raise ProconsulError(
                 "could not retrieve initial service_defaults config for service "
                 f'"{service_id}": {error}'
@@ -97,8 +105,10 @@ class CentralConfig:
         known = self._registered.get(service.id)
         is_new = known is None or (known.service, known.token) != (service, token)
         present = None if is_new else self._defaults.get(service.id)
+        if known is not None and request_for(known.service).name != request_for(service).name:
+            self.removed(service.id)  # the defaults are those of another service
         if fetched is not None and (present is None or present.index <= fetched.index):
-            self._defaults[service.id] = fetched
+            self._keep(service, fetched)
         if is_new:
             self._stop(service.id)
             self._registered[service.id] = registered = _Registered(service, token)
@@ -108,14 +118,39 @@ class CentralConfig:
         return merged(service, self._defaults.get(service.id))
 
     async def wait_for_defaults(self, service_id: str) -> None:
-        """Waits briefly if a proxy lacks its defaults, which it does after a restart of the agent."""
+        """Waits briefly if a proxy lacks its defaults, as a new one from a file does."""
         if service_id not in self._defaults and (known := self._registered.get(service_id)):
             await wait_for_event(known.answered, 2 * QUERY_RETRY_S)
 
     def removed(self, service_id: str) -> None:
         """The service was deregistered."""
         self._stop(service_id)
-        self._defaults.pop(service_id, None)
+        if self._defaults.pop(service_id, None) is not None:
+            self._files.forget_defaults(service_id)
+
+    def restore(self) -> None:
+        """Completes the proxies with their defaults from before a restart.
+
+        Envoy's bootstrap is written only once, and after a reboot that may precede contact with a server.
+        """
+        for stored in self._files.defaults():
+            known = self._registered.get(stored.service_id)
+            if known is None or request_for(known.service).name != stored.name:
+                self._files.forget_defaults(stored.service_id)
+                continue
+            try:
+                response = ServiceConfigResponse.from_wire(stored.response)
+            except (ProconsulError, ValueError) as error:
+                log.warning("cannot restore the defaults of proxy %s: %s", stored.service_id, error)
+                continue
+            response = self._defaults.setdefault(stored.service_id, response)
+            self._changed(merged(known.service, response), known.token)
+
+    def _keep(self, service: NodeService, response: ServiceConfigResponse) -> None:
+        before, self._defaults[service.id] = self._defaults.get(service.id), response
+        if before is None or merged(service, before) != merged(service, response):
+            name = request_for(service).name
+            self._files.save_defaults(StoredDefaults(service.id, name, response.to_wire()))
 
     def _stop(self, service_id: str) -> None:
         known = self._registered.pop(service_id, None)
@@ -157,7 +192,7 @@ class CentralConfig:
             complaint, registered.is_cut_off = "", False
             index = response.index
             before = merged(registered.service, self._defaults.get(service_id))
-            self._defaults[service_id] = response
+            self._keep(registered.service, response)
             after = merged(registered.service, response)
             if after != before:
                 self._changed(after, registered.token)

@@ -23,6 +23,7 @@ import msgspec
 from proconsul.agent.services.stored import (
     REMOTE,
     StoredCheck,
+    StoredDefaults,
     StoredReport,
     StoredService,
     check_file,
@@ -97,6 +98,7 @@ class Persisted:
 
     def __init__(self, data_dir: Path | None) -> None:
         self._services = data_dir / "services" if data_dir else None
+        self._defaults = self._services / "defaults" if self._services else None
         self._checks = data_dir / "checks" if data_dir else None
         self._reports = self._checks / "state" if self._checks else None
         self._earlier_reports = _names_in(self._reports)
@@ -151,6 +153,28 @@ class Persisted:
             _beside(path).replace(path)
         except (OSError, UnicodeError) as error:
             log.error("cannot keep the state of a check: check=%s error=%s", check_id, error)
+
+    def save_defaults(self, defaults: StoredDefaults) -> None:
+        """Keep the central defaults of a proxy. They are not synced, since the servers have them."""
+
+        def write(directory: Path) -> None:
+            path = _path(directory, defaults.service_id)
+            try:
+                _write_beside(path, msgspec.json.encode(defaults), sync=False)
+                _beside(path).replace(path)
+            except (OSError, UnicodeError) as error:
+                log.error("cannot keep the defaults of proxy %s: %s", defaults.service_id, error)
+
+        if self._defaults is not None:
+            self._disk.post(partial(write, self._defaults))
+
+    def defaults(self) -> Iterator[StoredDefaults]:
+        """Yields the central defaults from before a restart. Unreadable files are logged and left."""
+        return _read_all(self._defaults, StoredDefaults, "the defaults of a proxy")
+
+    def forget_defaults(self, service_id: str) -> None:
+        """Remove the central defaults of a proxy."""
+        self._remove(self._defaults, service_id)
 
     def forget_service(self, service_id: str) -> None:
         """Remove the file of a service. Its checks have files of their own."""

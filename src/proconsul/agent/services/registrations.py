@@ -81,6 +81,7 @@ class Registrations:
             scope,
             tokens,
             state.add_service,
+            files=self._files,
             enabled=settings.central_service_config,
         )
         self.maintenance = Maintenance(state, self._files, clock, self.remove_check)
@@ -270,6 +271,7 @@ class Registrations:
         """Register again what was registered over HTTP before a restart."""
         for service in self._files.services():
             self._restore_service(service)
+        self.central.restore()
         for check in self._files.checks():
             self._restore_check(check)
 

@@ -57,6 +57,16 @@ class StoredReport(msgspec.Struct, frozen=True, rename=wire_name):
     expires: int = 0
 
 
+class StoredDefaults(msgspec.Struct, frozen=True, rename=wire_name):
+    """The last central defaults of a proxy. Consul does not read these files."""
+
+    service_id: str
+    name: str
+    """The service whose config entries they come from."""
+    response: bytes
+    """The servers' response, encoded as for RPC."""
+
+
 def service_file(service: NodeService, token: str) -> Any:
     """The file of a service that was registered over HTTP."""
     return _to_json(StoredService(service, token, REMOTE, service.locally_registered_as_sidecar))

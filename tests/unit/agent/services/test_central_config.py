@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -11,6 +12,8 @@ from msgspec.structs import replace
 from services_support import tokens
 
 from proconsul.agent.services.central_config import CentralConfig
+from proconsul.agent.services.persisted import Persisted
+from proconsul.agent.services.stored import StoredDefaults
 from proconsul.domain.catalog import (
     ConnectProxyConfig,
     ExposeConfig,
@@ -92,18 +95,20 @@ def central(
     test: Callable[[Servers, CentralConfig, list[NodeService]], Awaitable[None]],
     *,
     enabled: bool = True,
+    data_dir: Path | None = None,
 ) -> None:
     async def main() -> None:
         servers, seen = Servers(), list[NodeService]()
-        scope = TaskScope("test")
+        scope, files = TaskScope("test"), Persisted(data_dir)
         config = CentralConfig(
             "dc1", servers, scope, tokens(agent="agent"), lambda one, _: seen.append(one),
-            enabled=enabled,
+            files=files, enabled=enabled,
         )  # fmt: skip
         try:
             await test(servers, config, seen)
         finally:
             await scope.aclose()
+            await files.flushed()
 
     asyncio.run(main())
 
@@ -184,3 +189,46 @@ def test_a_proxy_from_before_a_restart_can_wait_for_its_defaults() -> None:
         assert seen == [merged(PROXY, DEFAULTS)]
 
     central(test)
+
+
+def test_a_proxy_without_the_id_of_an_instance_is_registered_without_servers() -> None:
+    async def test(servers: Servers, config: CentralConfig, seen: list[NodeService]) -> None:
+        proxy = replace(PROXY, proxy=replace(PROXY.proxy, destination_service_id=""))
+        servers.error = ProconsulError("No known Consul servers")
+        assert config.registered(proxy, "", await config.fetch(proxy, "")) == proxy
+        servers.error = None
+        await until(lambda: seen == [merged(proxy, DEFAULTS)])
+
+    central(test)
+
+
+@pytest.mark.parametrize(("name", "is_kept"), [("web", True), ("other", False)])
+def test_a_proxy_of_the_same_service_keeps_its_defaults_across_a_restart(
+    name: str, is_kept: bool, tmp_path: Path
+) -> None:
+    async def before(_servers: Servers, config: CentralConfig, _: list[NodeService]) -> None:
+        config.registered(PROXY, "", DEFAULTS)
+
+    async def after(servers: Servers, config: CentralConfig, seen: list[NodeService]) -> None:
+        servers.error = ProconsulError("No known Consul servers")
+        proxy = replace(PROXY.proxy, destination_service_name=name)
+        config.registered(replace(PROXY, proxy=proxy), "")
+        config.restore()
+        assert seen == ([merged(PROXY, DEFAULTS)] if is_kept else [])
+
+    central(before, data_dir=tmp_path)
+    central(after, data_dir=tmp_path)
+    assert any(Persisted(tmp_path).defaults()) == is_kept
+
+
+@pytest.mark.parametrize("damaged", [b"", b"\x01", DEFAULTS.to_wire()[:-9]])
+def test_damaged_defaults_do_not_stop_the_agent(damaged: bytes, tmp_path: Path) -> None:
+    async def test(_servers: Servers, config: CentralConfig, seen: list[NodeService]) -> None:
+        files = Persisted(tmp_path)
+        files.save_defaults(StoredDefaults("p", "web", damaged))
+        await files.flushed()
+        config.registered(PROXY, "")
+        config.restore()
+        assert seen == []
+
+    central(test, data_dir=tmp_path)
