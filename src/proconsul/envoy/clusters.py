@@ -210,6 +210,15 @@ def circuit_breakers() -> circuit_breaker_pb2.CircuitBreakers:
     )
 
 
+def with_capacity(resource: XdsResource, connections: int) -> XdsResource:
+    """Returns the cluster with a circuit breaker that admits at least this many connections."""
+    if connections <= CONNECTIONS_MAX:
+        return resource
+    cluster = cluster_pb2.Cluster.FromString(resource.body)
+    cluster.circuit_breakers.thresholds[0].max_connections.value = min(connections, 2**32 - 1)
+    return XdsResource.of(cluster.name, cluster)
+
+
 def set_limits(cluster: Any, limits: Settings) -> None:
     """Replaces those circuit breakers that the `limits` of an upstream name."""
     for ours, theirs in _LIMITS.items():

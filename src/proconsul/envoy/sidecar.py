@@ -120,9 +120,8 @@ def sidecar_resources(snapshot: SidecarSnapshot, assembly: Assembly) -> Resource
         add_outbound(assembly, service, snapshot.outbound)
     for path in snapshot.exposed:
         hosts = (snapshot.public, snapshot.application.host, snapshot.agent_address)
-        assembly.add(
-            f"exposed port {path.listener_port}", _exposed, path, *hosts, snapshot.has_ipv6
-        )
+        part = f"exposed port {path.listener_port}"
+        assembly.add(part, _exposed, path, *hosts, snapshot.has_ipv6, _connect_timeout_s(settings))
     return assembly.finish()
 
 
@@ -176,6 +175,10 @@ def _cluster_owners(snapshot: SidecarSnapshot) -> dict[str, str]:
     }
 
 
+def _connect_timeout_s(settings: Settings) -> float:
+    return settings.seconds("local_connect_timeout_ms") or clusters.CONNECT_TIMEOUT_S
+
+
 def _application(
     endpoint: ClusterEndpoint,
     socket_path: str,
@@ -184,14 +187,16 @@ def _application(
     config: Mapping[str, Any] | None,
 ) -> Part:
     settings = Settings(config)
-    timeout_s = settings.seconds("local_connect_timeout_ms") or clusters.CONNECT_TIMEOUT_S
+    timeout_s = _connect_timeout_s(settings)
     if settings.text("envoy_local_cluster_json"):
         cluster = parse_resource(settings, "envoy_local_cluster_json")
         yield XdsResource.of(cluster.name, cluster)
-    elif socket_path:
-        yield clusters.socket_cluster(LOCAL_APP, socket_path, timeout_s, protocol)
+        return
+    if socket_path:
+        resource = clusters.socket_cluster(LOCAL_APP, socket_path, timeout_s, protocol)
     else:
-        yield clusters.local_cluster(LOCAL_APP, endpoint, timeout_s, protocol, has_ipv6)
+        resource = clusters.local_cluster(LOCAL_APP, endpoint, timeout_s, protocol, has_ipv6)
+    yield clusters.with_capacity(resource, settings.number("max_inbound_connections") or 0)
 
 
 def _public_listener(
@@ -251,12 +256,14 @@ def _upstream_listener(
     yield XdsResource.of(listener.name, listener)
 
 
-def _exposed(path: ExposePath, public: Bind, application: str, agent: str, has_ipv6: bool) -> Part:
+def _exposed(
+    path: ExposePath, public: Bind, application: str, agent: str, has_ipv6: bool, timeout_s: float
+) -> Part:
     """Yields a listener without TLS that leads to one path of the application."""
     protocol, name = path.protocol.lower() or "http", re.sub("[^a-zA-Z0-9]", "", path.path)
     cluster = f"exposed_cluster_{path.local_path_port}" + ("" if protocol == "http" else "_http2")
     endpoint = ClusterEndpoint(application, path.local_path_port)
-    yield clusters.local_cluster(cluster, endpoint, clusters.CONNECT_TIMEOUT_S, protocol, has_ipv6)
+    yield clusters.local_cluster(cluster, endpoint, timeout_s, protocol, has_ipv6)
     bind = replace(public, name=f"exposed_path_{name}", port=path.listener_port)
     listener = new_listener(bind, "INBOUND")
     route = single_route(cluster, 0, path.path or "/")

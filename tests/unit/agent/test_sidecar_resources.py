@@ -86,3 +86,16 @@ def test_an_instance_that_is_dialed_directly_has_the_timeout_of_its_service() ->
     clusters = resources_of(responses, mode=c.TRANSPARENT).of_type(CLUSTER)
     direct = Cluster.FromString(clusters["passthrough~db.default.dc1.internal.t.consul"].body)
     assert direct.connect_timeout.seconds == 33
+
+
+def test_an_exposed_path_has_the_connect_timeout_of_the_application() -> None:
+    expose = c.ExposeConfig(paths=[c.ExposePath(21500, "/health", 90)])
+    found = resources_of(expose=expose, config={"local_connect_timeout_ms": 2000}).of_type(CLUSTER)
+    assert Cluster.FromString(found["exposed_cluster_90"].body).connect_timeout.seconds == 2
+
+
+def test_all_permitted_inbound_connections_may_reach_the_application() -> None:
+    """Consul #13143."""
+    found = resources_of(config={"max_inbound_connections": 30_000}).of_type(CLUSTER)
+    (limits,) = Cluster.FromString(found["local_app"].body).circuit_breakers.thresholds
+    assert limits.max_connections.value == 30_000

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Self
 
 from msgspec import UNSET, Struct, UnsetType, field
 
-from proconsul.domain.base import GoStruct
+from proconsul.domain.base import GoStruct, Int64
 from proconsul.domain.catalog import EnvoyExtension, MeshGatewayConfig, TransparentProxyConfig
 from proconsul.domain.config_entries.kinds import (
     PROXY_CONFIG_GLOBAL,
@@ -57,7 +57,7 @@ class DiscoveryResolver(GoStruct, frozen=True, gc=False):
     connect_timeout_ns: Annotated[DurationString, Tag.JSON_FIRST] = 0
     target: str = ""
     failover: DiscoveryFailover | None = None
-    request_timeout_ns: LaterDuration = UNSET
+    request_timeout_ns: Later[Int64] = UNSET
 
 
 class DiscoveryRoute(GoStruct, frozen=True, gc=False):
