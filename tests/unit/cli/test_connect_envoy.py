@@ -411,19 +411,35 @@ def test_a_missing_token_causes_a_warning(
 
 
 @pytest.mark.parametrize(
-    ("version", "is_ignored", "status"),
-    [("1.9.1", False, 1), ("1.31.9", False, 1), ("1.31.9", True, 0), ("1.99.0-dev", False, 0)],
+    ("version", "is_ignored", "warns", "has_monitor"),
+    [
+        ("1.26.4", False, True, False),
+        ("1.26.4", True, False, False),
+        ("1.31.9", False, True, True),
+        ("1.99.0-dev", False, False, True),
+    ],
 )
-def test_only_an_old_envoy_is_refused(
-    version: str, is_ignored: bool, status: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_an_old_envoy_gets_a_warning_and_a_bootstrap_for_its_version(
+    *,
+    version: str,
+    is_ignored: bool,
+    warns: bool,
+    has_monitor: bool,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     """Consul #15818."""
-    monkeypatch.setattr(connect_envoy, "exec_envoy", lambda *_: None)
+    started: list[bytes] = []
+    monkeypatch.setattr(connect_envoy, "exec_envoy", lambda _, text, __: started.append(text))
     binary = tmp_path / "envoy"
     binary.write_text(f"#!/bin/sh\necho envoy version: 0a1b/{version}/Clean/RELEASE/BoringSSL")
     binary.chmod(0o700)
     flags = ["-proxy-id=p", "-no-central-config", "-grpc-addr=:1", f"-envoy-binary={binary}"]
-    assert run([*flags, f"-ignore-envoy-compatibility={is_ignored}"]) == status
+    assert run([*flags, f"-ignore-envoy-compatibility={is_ignored}"]) == 0
+    assert ("install 1.34" in capsys.readouterr().err) == warns
+    assert (b"resource_monitors" in started[0]) == has_monitor
+    assert (b"overload.global_downstream_max_connections" in started[0]) != has_monitor
 
 
 def test_an_agent_without_grpc_is_an_error(

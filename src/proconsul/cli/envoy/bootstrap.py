@@ -29,8 +29,10 @@ CONNECTIONS_MAX = 50_000
 _HTTP_OPTIONS = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
 REGEX_PROGRAM_SIZE_MAX = 1 << 20
 """Envoy's own limit of 100 is too low for the expressions in routes and intentions."""
-ENVOY_VERSION_MIN = (1, 32)
-"""The oldest Envoy that Consul 1.22 supports. Envoy silently ignores settings that it is too old for."""
+ENVOY_VERSION_ADVISED = (1, 34)
+"""An older Envoy lacks settings that we send, such as `backoff_options` of the TCP proxy."""
+_CONNECTION_MONITOR_SINCE = (1, 30)
+"""This resource monitor is missing or experimental in an older Envoy, which takes a runtime key instead."""
 _HOT_RESTART = ("--restart-epoch", "--hot-restart-version", "--parent-shutdown-time-s",
                 "--base-id", "--use-dynamic-base-id", "--disable-hot-restart")  # fmt: skip
 _QUICK_DRAIN = (("--drain-time-s", "1"), ("--drain-strategy", "immediate"))
@@ -73,7 +75,8 @@ class Bootstrap:
         """Returns the bootstrap in Envoy's JSON form."""
         # By default, Envoy would report itself ready after 15 s without any configuration.
         ads = {"ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": "0s"}
-        return {
+        runtime = {"re2.max_program_size.error_level": REGEX_PROGRAM_SIZE_MAX}
+        document = {
             "admin": self._admin(),
             "node": {
                 "cluster": self.cluster,
@@ -83,16 +86,7 @@ class Bootstrap:
                 "locality": {"zone": self.datacenter},
             },
             "static_resources": {"clusters": [self._agent_cluster()]},
-            "layered_runtime": {
-                "layers": [
-                    {
-                        "name": "proconsul",
-                        "static_layer": {
-                            "re2.max_program_size.error_level": REGEX_PROGRAM_SIZE_MAX
-                        },
-                    },
-                ]
-            },
+            "layered_runtime": {"layers": [{"name": "proconsul", "static_layer": runtime}]},
             "dynamic_resources": {
                 "lds_config": ads,
                 "cds_config": ads,
@@ -111,6 +105,10 @@ class Bootstrap:
                 ]
             },
         }
+        if is_older(self.envoy_version, _CONNECTION_MONITOR_SINCE):
+            del document["overload_manager"]
+            runtime["overload.global_downstream_max_connections"] = CONNECTIONS_MAX
+        return document
 
     def as_json(self) -> bytes:
         return json.dumps(self.render(), indent=2).encode() + b"\n"
@@ -247,20 +245,22 @@ def _wheel_binary() -> str | None:
     return None
 
 
-def check_version(binary: str) -> None:
-    """Raises `ProconsulError` if the binary reports a version below `ENVOY_VERSION_MIN`."""
+def reported_version(binary: str) -> str:
+    """Returns the version of an Envoy, such as "1.26.4", or "" if it reports none."""
     try:
         report = subprocess.run(
             [binary, "--version"], input=b"", capture_output=True, timeout=10, check=False
         )
     except (OSError, subprocess.TimeoutExpired):
-        return  # the real start reports its own errors
-    found = re.search(rb"version: \w*/(\d+)\.(\d+)\.\d", report.stdout)
-    if found and (version := (int(found[1]), int(found[2]))) < ENVOY_VERSION_MIN:
-        raise ProconsulError(
-            "Envoy version {}.{} is not supported: install {}.{} or later, or add"
-            " -ignore-envoy-compatibility".format(*version, *ENVOY_VERSION_MIN)
-        )
+        return ""  # the real start reports its own errors
+    found = re.search(rb"version: \w*/(\d+\.\d+\.\d+)", report.stdout)
+    return found[1].decode() if found else ""
+
+
+def is_older(version: str, release: tuple[int, int]) -> bool:
+    """True if the version is known, and precedes the release (major, minor)."""
+    found = re.match(r"v?(\d+)\.(\d+)", version)
+    return found is not None and (int(found[1]), int(found[2])) < release
 
 
 def with_quick_drain(extra: Sequence[str]) -> list[str]:

@@ -19,10 +19,12 @@ from proconsul.cli.envoy.agent_address import (
 )
 from proconsul.cli.envoy.bootstrap import (
     ADMIN_ACCESS_LOG,
+    ENVOY_VERSION_ADVISED,
     Bootstrap,
-    check_version,
     exec_envoy,
     find_envoy,
+    is_older,
+    reported_version,
     resolved,
     with_quick_drain,
 )
@@ -126,8 +128,10 @@ def command() -> Command:
             "Do not request the proxy's registration from the local agent, which may be unreachable.",
         ),
         WAIT_FLAG,
-        string_flag("envoy-version", "Accepted for compatibility; every version gets xDS v3."),
-        bool_flag("ignore-envoy-compatibility", "Run Envoy even if its version is too old."),
+        string_flag(
+            "envoy-version", "Envoy's version, for -bootstrap. Otherwise the binary is asked."
+        ),
+        bool_flag("ignore-envoy-compatibility", "Do not warn about an old Envoy."),
         bool_flag("enable-config-gen-logging", "Report each step on standard error."),
         bool_flag(
             "omit-deprecated-tags",
@@ -174,6 +178,7 @@ class _Envoy:
         self._gateway = str(parsed["gateway"])
         self._service = str(parsed["service"])
         self._proxy_id = str(parsed["proxy-id"])
+        self._version = str(parsed["envoy-version"])
         self._prometheus = parse_prometheus_flags(parsed)
 
     def run(self) -> int:
@@ -192,16 +197,25 @@ class _Envoy:
                     "==> No ACL token was provided to Envoy, so it acts with the agent's default token:"
                     " give the service's token by -token-file or CONSUL_HTTP_TOKEN\n"
                 )
+        binary = "" if self._flags["bootstrap"] else find_envoy(str(self._flags["envoy-binary"]))
+        self._find_version(binary)
         text = json.dumps(self._document(service), indent=2)
-        if not self._flags["bootstrap"]:
+        if binary:
             given = self._flags.args
             options = with_quick_drain(given) if service["Kind"] in _ENFORCING_KINDS else given
-            binary = find_envoy(str(self._flags["envoy-binary"]))
-            if not self._flags["ignore-envoy-compatibility"]:
-                check_version(binary)
             exec_envoy(binary, text.encode(), options)
         out(text)
         return 0
+
+    def _find_version(self, binary: str) -> None:
+        self._version = (binary and reported_version(binary)) or self._version
+        is_old = is_older(self._version, ENVOY_VERSION_ADVISED)
+        if is_old and not self._flags["ignore-envoy-compatibility"]:
+            major, minor = ENVOY_VERSION_ADVISED
+            sys.stderr.write(
+                f"==> Envoy {self._version} may ignore or reject some of its settings:"
+                f" install {major}.{minor} or later\n"
+            )
 
     def _log(self, step: str) -> None:
         if self._flags["enable-config-gen-logging"]:
@@ -309,5 +323,5 @@ class _Envoy:
             ca_pem=read_agent_authorities(self._flags, self._agent) if agent.tls else "",
             server_name=access.tls_server_name,
             client_certificate=certificate,
-            envoy_version=self._flags["envoy-version"],
+            envoy_version=self._version,
         )
