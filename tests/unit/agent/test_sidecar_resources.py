@@ -16,7 +16,8 @@ from proxy_support import chain_of, running_agent
 
 from proconsul.domain import catalog as c
 from proconsul.domain.config_entries.forms import from_map
-from proconsul.domain.discovery_chain.types import DiscoveryChainResponse
+from proconsul.domain.discovery_chain.types import DiscoveryChainResponse, DiscoveryResolver
+from proconsul.domain.json_view import json_view
 from proconsul.domain.virtual_ips import ImplicitUpstream, IndexedImplicitUpstreams
 from proconsul.envoy.resources import CLUSTER, LISTENER, ResourceSet
 from proconsul.rpc import methods
@@ -99,3 +100,8 @@ def test_all_permitted_inbound_connections_may_reach_the_application() -> None:
     found = resources_of(config={"max_inbound_connections": 30_000}).of_type(CLUSTER)
     (limits,) = Cluster.FromString(found["local_app"].body).circuit_breakers.thresholds
     assert limits.max_connections.value == 30_000
+
+
+def test_the_json_of_a_chain_has_the_request_timeout_in_nanoseconds() -> None:
+    """Consul #16495."""
+    assert json_view(DiscoveryResolver(request_timeout_ns=5))["RequestTimeout"] == 5
