@@ -102,7 +102,9 @@ def test_each_subset_of_a_resolver_has_its_own_instances() -> None:
     }
     snapshot = build(
         services={"web": [instance("10.1.0.5", 80), instance("10.1.0.6", 81, "warning")]},
-        resolvers=(kinds.ServiceResolverConfigEntry(name="Web", subsets=subsets),),
+        resolvers=(
+            kinds.ServiceResolverConfigEntry(name="Web", subsets=subsets, default_subset="v1"),
+        ),
     )
     assert {service.subset: service.endpoints for service in snapshot.services} == {
         "": (ClusterEndpoint("10.1.0.5", 80), ClusterEndpoint("10.1.0.6", 81)),

@@ -102,6 +102,7 @@ def test_an_ingress_wildcard_matches_a_service_only_while_it_is_in_the_mesh() ->
     w.entry(EDGE | {"Listeners": [{"Port": 80, "Protocol": "http", "Services": [{"Name": "*"}]}]})
     w.register("web")
     stored, gateways = dict(w.fsm.store.tables.gateway_services), w.fsm.store.gateways
+    w.register("lone", "connect-proxy", proxy=ConnectProxyConfig(destination_service_name="db"))
     assert w.names("edge") == []
     w.register("side", "connect-proxy", proxy=ConnectProxyConfig(destination_service_name="web"))
     assert (w.names("edge"), gateways.services_of("edge").index) == (["web:80"], w.index)
