@@ -61,7 +61,7 @@ def pair(
 
 def contents(agent: AgentProcess, path: str) -> Any:
     """Rows without what differs from datacenter to datacenter."""
-    rows = agent.get(path)
+    rows = [row | {"Meta": row.get("Meta") or {}} for row in agent.get(path)]
     return [
         {k: v for k, v in row.items() if k not in ("CreateIndex", "ModifyIndex")} for row in rows
     ]
@@ -101,14 +101,14 @@ def test_intentions_follow_the_primary(pair: tuple[AgentProcess, AgentProcess]) 
     until(lambda: len(secondary.get(IXN)) == 3)
     assert contents(secondary, IXN) == contents(primary, IXN)
     one = next(row for row in primary.get(IXN) if row["SourceName"] == "a")
-    change = {"SourceName": "a", "DestinationName": "z", "Action": "allow"}
+    change = {"SourceName": "z", "DestinationName": "b", "Action": "allow"}
     assert secondary.put(f"{IXN}/{one['ID']}", change) == {"ID": one["ID"]}
     other = next(row for row in primary.get(IXN) if row["SourceName"] == "d")
     assert primary.request("DELETE", f"{IXN}/{other['ID']}")[0] == 200
     until(
         lambda: len(secondary.get(IXN)) == 2 and contents(secondary, IXN) == contents(primary, IXN)
     )
-    assert secondary.get(f"{IXN}/check?source=a&destination=z") == {"Allowed": True}
+    assert secondary.get(f"{IXN}/check?source=z&destination=b") == {"Allowed": True}
     assert secondary.get(f"{IXN}/check?source=q&destination=c") == {"Allowed": False}
 
 

@@ -158,6 +158,7 @@ def plain(agent: AgentProcess, method: str, target: str, body: Any) -> tuple[int
     text = in_words_of_1_8(raw.decode()).replace(agent.address, "ADDRESS")
     text = re.sub(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f-]{22}", "ID", text)
     text = re.sub(r'("(?:CreateIndex|ModifyIndex|LockIndex|Index|LastContact)": )\d+', r"\1N", text)
+    text = text.replace(".consul.:", ".consul:")  # Consul #9752
     text = re.sub(r"current modify index \d+", "current modify index N", text)
     return status, {k: v for k, v in headers.items() if k not in _OWN}, text
 

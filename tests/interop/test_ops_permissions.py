@@ -132,6 +132,9 @@ def test_each_token_may_the_same(both: list[Secured]) -> None:
                 continue
             expected = theirs.plain(method, target, body, name)
             found = ours.plain(method, target, body, name)
-            if "/health/connect/" in target and (found[0], expected[2]) == (403, "[]"):
+            if re.search("/health/(connect|ingress)/", target) and (found[0], expected[2]) == (
+                403,
+                "[]",
+            ):
                 continue  # as since Consul 1.16
             assert found == expected, (name, method, target, body)
