@@ -111,7 +111,7 @@ async def _change(
 
     connect, is_new = authority.context.store.connect, new.state is None
     uses_vault = VAULT in (old.provider, config.provider)
-    if uses_vault and config.modify_index not in (0, old.modify_index):
+    if config.modify_index not in (0, old.modify_index):
         raise CaError("could not set the CA configuration: it changed meanwhile, try again")
     try:
         try:

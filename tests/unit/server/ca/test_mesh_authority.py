@@ -376,6 +376,8 @@ def test_settings_that_somebody_else_has_changed() -> None:
         late = replace(seen, config={"LeafCertTTL": "48h"})
         with pytest.raises(ProconsulError, match="it changed meanwhile"):
             await primary.ca.update_configuration(late)
+        with pytest.raises(ProconsulError, match="it changed meanwhile"):  # Consul #10657
+            await primary.ca.update_configuration(replace(seen, config={"PrivateKeyBits": 384}))
         assert primary.ca.provider().config.leaf_ttl_ns == 24 * HOUR_NS
         await asyncio.gather(primary.rotate(), primary.rotate())
         assert len(primary.root_ids) == 3, "one after the other"
