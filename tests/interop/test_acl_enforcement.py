@@ -158,7 +158,8 @@ def servers(agents: Agents) -> tuple[Server, Server]:
         "node_name": "vm",
         "node_id": "00000000-0000-0000-0000-111111111111",
         "acl": {**ACL, "tokens": {"master": MASTER, **AGENT_TOKENS}},
-        "connect": {"enabled": True},
+        # Only Consul 1.8 has this setting by default.
+        "connect": {"enabled": True, "ca_config": {"RotationPeriod": "2160h"}},
         "disable_coordinates": True,
     }
     pair = [
