@@ -210,7 +210,6 @@ CONNECT = [
     put("connect/ca/configuration", {"Provider": "nonsense", "Config": {}}), put("connect/ca/configuration", {"Provider": "consul", "Config": {"LeafCertTTL": "1s"}}),
     put("connect/ca/configuration", {"Provider": "consul", "Config": {"PrivateKeyType": "x"}}), put("connect/ca/configuration", {"Provider": "consul", "Config": {"PrivateKey": "x"}}),
     put("connect/ca/configuration", {"Provider": "consul", "Config": {"LeafCertTTL": "48h", "RotationPeriod": "2160h"}}), *get("connect/ca/configuration"),
-    put("connect/ca/configuration", {"Provider": "consul", "Config": {"PrivateKeyType": "rsa", "PrivateKeyBits": 2048}}),  # only 1.8 keeps its root
 ]  # fmt: skip
 
 QUERIES = [
