@@ -79,11 +79,12 @@ def _effect(agent: AgentProcess, request: RawRequest) -> tuple[int, Any]:
 
 def _compare(request: RawRequest, pair: Pair) -> str:
     """Returns the rule that held. docs/divergence.md has those with another effect than in Consul."""
-    (status, state), real = (_effect(agent, request) for agent in pair.values())
+    status, state = _effect(pair["ours"], request)
     is_refused = status // 100 != 2 and state == UNCHANGED
     if request.is_broken or has_no_length(request):
         assert is_refused
-        return "incomplete body"
+        return "incomplete body"  # Consul stores an empty value for some, and hangs on others
+    real = _effect(pair["real"], request)
     if (status, state) == real:
         return f"equal {status}"
     if is_refused and real[1] == UNCHANGED and {status, real[0]} <= _MALFORMED:
@@ -114,7 +115,10 @@ def test_raw_requests_get_the_same_status_and_store_the_same(pair: Pair) -> None
         request = generate(Random(seed))
         try:
             rules[_compare(request, pair)] += 1
-        except (AssertionError, OSError) as error:
+        except OSError as error:
+            error.add_note(f"seed {seed}")
+            raise
+        except AssertionError as error:
             failures.append(f"seed {seed}: {error!s:.300}: {_short(request.encode())}")
     print(rules.total(), "requests:", dict(rules))
     assert not failures, "\n".join(failures[:100])

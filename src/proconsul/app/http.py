@@ -105,15 +105,16 @@ class HttpInterface:
     async def _listen(
         self, address: ListenAddress, tls: Callable[[], ssl.SSLContext] | None, name: str
     ) -> None:
+        timeout = self._config.limits.https_handshake_timeout_s
         try:
             if isinstance(address, str):
                 http = self._config.http
                 await self._server.listen_unix(
                     address, mode=int(http.unix_socket_mode or "755", 8),
                     user=http.unix_socket_user, group=http.unix_socket_group,
+                    tls=tls, handshake_timeout_s=timeout,
                 )  # fmt: skip
                 return
-            timeout = self._config.limits.https_handshake_timeout_s
             await self._server.listen_tcp(*address, tls=tls, handshake_timeout_s=timeout)
         except LookupError as error:
             raise ConfigError(f"unix_sockets: {error}") from error

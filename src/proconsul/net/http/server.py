@@ -109,15 +109,8 @@ class HttpServer:
         `tls` returns the context for each new connection. Clients may choose HTTP/2 or HTTP/1.1 by ALPN.
         """
         if tls is not None:
-            listener = TlsListener(
-                tls,
-                lambda: HttpConnection(self),
-                self._serve_http2,
-                handshake_timeout_s=handshake_timeout_s,
-                pending_max=lambda: self.limits.connections_per_client_max,
-            )
+            listener = self._add_tls_listener(tls, handshake_timeout_s)
             await listener.server.start(host, port)
-            self._tls_listeners.append(listener)
             return listener.server.address
         server = await self._loop.create_server(
             lambda: HttpConnection(self), host, port, backlog=BACKLOG
@@ -126,6 +119,17 @@ class HttpServer:
         bound = server.sockets[0].getsockname()
         return bound[0], bound[1]
 
+    def _add_tls_listener(self, tls: Callable[[], ssl.SSLContext], timeout_s: float) -> TlsListener:
+        listener = TlsListener(
+            tls,
+            lambda: HttpConnection(self),
+            self._serve_http2,
+            handshake_timeout_s=timeout_s,
+            pending_max=lambda: self.limits.connections_per_client_max,
+        )
+        self._tls_listeners.append(listener)
+        return listener
+
     async def _serve_http2(self, stream: TlsStream) -> None:
         await load("proconsul.net.http.streams")
         from proconsul.net.http.streams import StreamSession
@@ -133,7 +137,14 @@ class HttpServer:
         await StreamSession(self, stream).serve()
 
     async def listen_unix(
-        self, path: str, *, mode: int | None = None, user: str = "", group: str = ""
+        self,
+        path: str,
+        *,
+        mode: int | None = None,
+        user: str = "",
+        group: str = "",
+        tls: Callable[[], ssl.SSLContext] | None = None,
+        handshake_timeout_s: float = 5.0,
     ) -> None:
         """Listens on a Unix socket. Replaces one that a dead process left behind.
 
@@ -145,10 +156,13 @@ class HttpServer:
                 os.unlink(path)
         except FileNotFoundError:
             pass
-        server = await self._loop.create_unix_server(
-            lambda: HttpConnection(self), path, backlog=BACKLOG
-        )
-        self._listeners.append(server)
+        if tls is None:
+            serve = partial(HttpConnection, self)
+            self._listeners.append(
+                await self._loop.create_unix_server(serve, path, backlog=BACKLOG)
+            )
+        else:
+            await self._add_tls_listener(tls, handshake_timeout_s).server.start_unix(path)
         if user:
             shutil.chown(path, user=int(user) if user.isdigit() else user)
         if group:

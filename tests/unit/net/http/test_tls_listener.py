@@ -201,3 +201,24 @@ def test_plain_http_gets_a_400_that_says_so(tmp_path: Path, size: int) -> None:
         writer.close()
 
     serve(tmp_path, test)
+
+
+def test_a_unix_socket_for_https_speaks_tls(tmp_path: Path) -> None:
+    """Consul #16301."""
+    files, path = TestAuthority(tmp_path).issue("agent", ["localhost"]), str(tmp_path / "s")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(files.certificate, files.key)
+
+    async def status(**options: Any) -> bytes:
+        reader, writer = await asyncio.open_unix_connection(path, **options)
+        writer.write(b"GET / HTTP/1.0\r\n\r\n")
+        line = await reader.readline()
+        writer.transport.abort()
+        return line.split()[1]
+
+    async def test(server: HttpServer, _port: int) -> None:
+        await server.listen_unix(path, tls=lambda: context)
+        assert await status(ssl=client_context(), server_hostname="localhost") == b"200"
+        assert await status() == b"400"
+
+    serve(tmp_path, test)
