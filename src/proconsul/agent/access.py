@@ -19,6 +19,7 @@ from proconsul.domain.acl.raw_envoy import (
 )
 from proconsul.domain.catalog import (
     CONNECT_PROXY,
+    CONSUL_SERVICE,
     HealthCheck,
     NodeService,
     is_reserved_check,
@@ -26,6 +27,7 @@ from proconsul.domain.catalog import (
 from proconsul.domain.definitions import CheckType, UnknownIdError
 from proconsul.domain.errors import DomainError, MissingPermissionError, PermissionDeniedError
 from proconsul.util.errors import ProconsulError
+from proconsul.util.gocase import go_lower
 from proconsul.util.goquote import go_quote
 
 T = TypeVar("T")
@@ -193,10 +195,13 @@ class Access:
         proxy needs permission to write its destination as well, because it answers for it.
         """
         service_id = service.id or service.service
-        existing = self._local.service(service_id)
-        if existing is not None and not authorizer.service_write(existing.service):
-            raise MissingPermissionError("service:write", service.service)
-        names = [service.service]
+        # Servers refuse a foreign ID in another case, but not its deregistration with the agent's token.
+        for other in self._local.services_in_any_case(service_id):
+            if not authorizer.service_write(other.service):
+                raise MissingPermissionError("service:write", service.service)
+        existing, names = self._local.service(service_id), [service.service]
+        if go_lower(service_id) == CONSUL_SERVICE:  # only the catalog has it
+            names.append(CONSUL_SERVICE)
         if service.kind == CONNECT_PROXY:
             names.append(service.proxy.destination_service_name)
         for name in names:
@@ -204,7 +209,7 @@ class Access:
                 raise MissingPermissionError("service:write", name)
         approved = raw_settings_of(existing.proxy) if existing else ()
         authorize_raw_settings(authorizer, raw_settings_of(service.proxy), approved)
-        for check_id in check_ids:
+        for check_id in dict.fromkeys(map(go_lower, check_ids)):
             self._authorize_check_id(authorizer, check_id, service_id)
 
     async def require_alias_read(self, token: str, checks: Iterable[CheckType]) -> None:
@@ -249,9 +254,9 @@ class Access:
         """Requires permission to write the service or node of the check that has this ID now."""
         if is_reserved_check(check_id, service_id):
             self._authorize_owner(authorizer, "")
-        existing = self._local.check(check_id)
-        if existing is not None and (existing.service_id or "") != service_id:
-            self._authorize_owner(authorizer, existing.service_name)
+        for existing in self._local.checks_in_any_case(check_id):
+            if existing.service_id != service_id:
+                self._authorize_owner(authorizer, existing.service_name)
 
     def authorize_check_update(self, authorizer: Authorizer, check_id: str) -> None:
         """Raises `PermissionDeniedError` unless the caller may change or remove this check.

@@ -14,6 +14,7 @@ import msgspec
 from msgspec import Struct
 
 from proconsul.agent.capacity import Capacity
+from proconsul.agent.spellings import Spellings
 from proconsul.domain.catalog import CRITICAL, HealthCheck, NodeService
 from proconsul.runtime.time_limit import wait_for_event
 from proconsul.util.errors import ProconsulError
@@ -58,6 +59,7 @@ class LocalState:
         self.discard_output = discard_output
         self._services: dict[str, ServiceEntry] = {}
         self._checks: dict[str, CheckEntry] = {}
+        self._service_ids, self._check_ids = Spellings(), Spellings()
         self._of_service: dict[str, dict[str, CheckEntry]] = {}
         """The same checks by service ID and check ID. Those of the node are under the empty ID."""
         self._subscribers: dict[str | None, dict[Callable[[], None], None]] = {}
@@ -80,6 +82,10 @@ class LocalState:
         entry = self._services.get(service_id)
         return None if entry is None or entry.deleted else entry.service
 
+    def services_in_any_case(self, service_id: str) -> Iterator[NodeService]:
+        """Yields the services that have this ID in the catalog, which ignores case."""
+        return filter(None, map(self.service, self._service_ids.of(service_id)))
+
     def service_token(self, service_id: str) -> str:
         """The token a service was registered with, "" for none."""
         entry = self._services.get(service_id)
@@ -93,6 +99,10 @@ class LocalState:
         """One check."""
         entry = self._checks.get(check_id)
         return None if entry is None or entry.deleted else entry.check
+
+    def checks_in_any_case(self, check_id: str) -> Iterator[HealthCheck]:
+        """Yields the checks that have this ID in the catalog, which ignores case."""
+        return filter(None, map(self.check, self._check_ids.of(check_id)))
 
     def checks_of(self, service_id: str) -> list[HealthCheck]:
         """The checks of one service, or those of the node for the empty ID."""
@@ -158,6 +168,7 @@ class LocalState:
         if unchanged:
             return
         self._services[service.id] = ServiceEntry(service, token)
+        self._service_ids.add(service.id)
         self._changed(service.id)
 
     def remove_service(self, service_id: str) -> None:
@@ -206,6 +217,7 @@ class LocalState:
         elif old is not None and not old.deleted:
             entry.in_catalog = old.in_catalog
         self._checks[check.check_id] = entry
+        self._check_ids.add(check.check_id)
         self._of_service.setdefault(check.service_id, {})[check.check_id] = entry
 
     def _unlist(self, check: HealthCheck) -> None:
@@ -295,12 +307,14 @@ class LocalState:
         """The catalog has dropped a deleted service, unless it was registered anew meanwhile."""
         if self._services.get(entry.service.id) is entry:
             del self._services[entry.service.id]
+            self._service_ids.discard(entry.service.id)
             self.capacity.free("service", entry.service.id)
 
     def forget_check(self, entry: CheckEntry) -> None:
         """The catalog has dropped a deleted check, unless it was registered anew meanwhile."""
         if self._checks.get(entry.check.check_id) is entry:
             self._unlist(self._checks.pop(entry.check.check_id).check)
+            self._check_ids.discard(entry.check.check_id)
             self.capacity.free("check", entry.check.check_id)
 
     def mark_foreign_service(self, service: NodeService) -> None:

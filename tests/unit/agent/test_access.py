@@ -66,8 +66,8 @@ async def _nobody(_method: Method, _request: Any) -> Any:
     raise errors.NoServersError
 
 
-def world(*, enabled: bool = True) -> Access:
-    local = LocalState("me", 300.0, discard_output=False)
+def world(*, enabled: bool = True, local: LocalState | None = None) -> Access:
+    local = local or LocalState("me", 300.0, discard_output=False)
     local.add_service(c.NodeService(id="web1", service="web"))
     web_check = c.HealthCheck(check_id="up", node="me", service_id="web1", service_name="web")
     local.add_check(web_check, now=0.0)
@@ -254,3 +254,18 @@ def test_only_tokens_that_exist_identify_a_client() -> None:
         False,
         True,
     ]
+
+
+@pytest.mark.parametrize(
+    ("service_id", "check_id"),
+    [("WEB1", "own"), ("web2", "own"), ("Consul", "own"), ("db", "UP"), ("db", "LOAD")],
+)
+def test_a_foreign_id_cannot_be_taken_in_another_case(service_id: str, check_id: str) -> None:
+    """Its deregistration, with the agent's token, would remove the owner's row from the catalog."""
+    local = LocalState("me", 300.0)
+    local.add_service(service("web", id="Web2"))
+    local.add_check(c.HealthCheck(check_id="Load"), now=0.0)
+    access = world(local=local)
+    asyncio.run(access.require_service_write("web", service("web", id="WEB1"), ["UP"]))
+    with pytest.raises(errors.PermissionDeniedError):
+        asyncio.run(access.require_service_write("db", service("db", id=service_id), [check_id]))
