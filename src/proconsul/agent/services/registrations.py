@@ -307,6 +307,9 @@ class Registrations:
             if how is None:  # maintenance
                 self.maintenance.add(check, stored.token)
                 return
+            if how.failures_before_warning > how.failures_before_critical:
+                # Earlier versions accepted this, and it had no effect.
+                how = msgspec.structs.replace(how, failures_before_warning=0)
             require_runnable(how, self._settings, local=stored.source == LOCAL)
             self._run(check, how, stored.token, local=stored.source == LOCAL)
         except ProconsulError as error:

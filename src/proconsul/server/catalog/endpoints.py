@@ -66,7 +66,7 @@ class Catalog:
             raise RequestError("Must provide address if SkipNodeUpdate is not set")
         refuse(excess_in_node(request.as_node()))
         async with self._context.write_slot(_estimated_bytes(request)):
-            request = prepared_registration(request)
+            request = prepared_registration(request, self._context.store.catalog)
             if not call.authorizer.is_unrestricted():
                 await self._context.settled(MessageType.REGISTER, request)
             authorize_register(request, call.authorizer, self._context.store)

@@ -11,7 +11,9 @@ from proconsul.domain.base import encode
 from proconsul.domain.bounds import REPEATED_BYTES_MAX, excess_in_checks, excess_in_service
 from proconsul.domain.definitions import multierror
 from proconsul.domain.validate import check_service
+from proconsul.domain.virtual_ips import without_virtual_tags
 from proconsul.server.reads import RequestError, refuse
+from proconsul.state.catalog.queries import CatalogQueries
 from proconsul.state.tables import Tables
 from proconsul.util.gocase import equal_fold, go_lower
 
@@ -20,11 +22,17 @@ _ORDINARY_TAGS_BYTES = 1024
 _ANY_ADDRESSES = frozenset({"0.0.0.0", "::", "[::]"})
 
 
-def prepared_service(service: c.NodeService) -> c.NodeService:
-    """Returns the service with its defaults. Raises `RequestError`. The state checks metadata and weights."""
+def prepared_service(service: c.NodeService, stored: c.NodeService | None = None) -> c.NodeService:
+    """Returns the service with its defaults. Raises `RequestError`. The state checks metadata and weights.
+
+    The `stored` row may be repeated even if it dates from laxer rules. Agents send it with every result of
+    a check, so a refusal would leave a dead instance passing.
+    """
     refuse(excess_in_service(service))
     service = service.with_default_port()
-    if problems := check_service(service):
+    if (problems := check_service(service)) and not (
+        stored and without_virtual_tags(stored).is_same(without_virtual_tags(service))
+    ):
         raise RequestError(multierror(problems))
     if not service.id and service.service:
         service = replace(service, id=service.service)
@@ -35,9 +43,10 @@ def prepared_service(service: c.NodeService) -> c.NodeService:
     return service
 
 
-def prepared_registration(request: c.RegisterRequest) -> c.RegisterRequest:
+def prepared_registration(request: c.RegisterRequest, catalog: CatalogQueries) -> c.RegisterRequest:
     """Returns the request with all defaults, and with all checks in `checks`. Raises `RequestError`."""
-    service = request.service and prepared_service(request.service)
+    if (service := request.service) is not None:
+        service = prepared_service(service, catalog.instance(request.node, service.id))
     if service is not None and not service.id:
         raise RequestError("Must provide service name (Service.Service)")
     given = filter(None, (*(request.checks or ()), request.check))

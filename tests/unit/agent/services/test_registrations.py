@@ -176,6 +176,18 @@ def test_a_forbidden_script_is_critical_and_keeps_its_file(tmp_path: Path) -> No
     _with_agents(tmp_path, restore, restore)
 
 
+def test_a_stored_check_with_thresholds_that_are_now_refused_still_runs(tmp_path: Path) -> None:
+    how = CheckType(ttl_ns=TTL, failures_before_warning=3)
+    check = c.HealthCheck(check_id="old", name="old")
+
+    async def restore(agent: _Agent) -> None:
+        agent.registrations.restore()
+        assert agent.registrations.runner.spec("old") is not None
+
+    Registration(None, tmp_path / "checks").keep(lambda files: files.check(check, how, ""))
+    _with_agents(tmp_path, restore)
+
+
 def test_maintenance_survives_a_restart(tmp_path: Path) -> None:
     async def enable(agent: _Agent) -> None:
         await agent.registrations.register_services([SHOP])

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 from why_support import Datacenter
 
 from proconsul.domain import catalog as c
@@ -13,6 +15,7 @@ from proconsul.domain.config_entries.forms import from_map
 from proconsul.domain.json_view import json_view
 from proconsul.domain.later_use import unstorable
 from proconsul.domain.levels import Level
+from proconsul.domain.messages import MessageType
 from proconsul.domain.options import ServiceSpecificRequest
 from proconsul.domain.validate import check_service
 from proconsul.rpc import methods
@@ -169,3 +172,16 @@ def test_a_native_service_needs_a_port_or_a_socket() -> None:
     assert "Port or SocketPath" in check_service(c.NodeService(connect=native))[0]
     assert not check_service(c.NodeService(connect=native, port=1))
     assert not check_service(c.NodeService(connect=native, socket_path="/a"))
+
+
+def test_an_instance_from_before_a_stricter_rule_can_still_turn_critical() -> None:
+    server, native = Datacenter("dc1"), c.ServiceConnect(native=True)
+    service = c.NodeService(id="old", service="old", connect=native, weights=c.Weights(1, 1))
+    request = c.RegisterRequest(node="n1", address="10.0.0.1", service=service)
+    asyncio.run(server.apply(MessageType.REGISTER, request))
+    check = c.HealthCheck(check_id="up", service_id="old", status=c.CRITICAL)
+    server.call(methods.CATALOG_REGISTER, replace(request, check=check))
+    found = server.call(methods.HEALTH_SERVICE_NODES, ServiceSpecificRequest(service_name="old"))
+    assert found.nodes[0].is_critical
+    with pytest.raises(ProconsulError, match="Port or SocketPath"):
+        server.call(methods.CATALOG_REGISTER, replace(request, node="n2"))
