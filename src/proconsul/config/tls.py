@@ -147,6 +147,14 @@ def check_grpc(
             "ports.grpc sends the keys of services in plaintext, and verifies no certificates."
             " Use ports.grpc_tls instead, unless only this machine can reach it"
         )
+    is_overridden = merged.origin("verify_incoming") and not merged.origin(
+        "tls.grpc.verify_incoming"
+    )
+    if addresses.grpc_tls and is_overridden and merged.get("tls.defaults.verify_incoming"):
+        warnings.append(
+            "tls.defaults.verify_incoming does not apply to ports.grpc_tls beside a top-level"
+            " verify_incoming. Remove that, or set tls.grpc.verify_incoming"
+        )
     hosts = [address[0] for address in addresses.grpc_tls if not isinstance(address, str)]
     is_public = not all(ip_address(host).is_loopback for host in hosts)
     is_guarded = tls.verify_incoming or (config.acl.enabled and config.acl.default_policy == "deny")

@@ -8,7 +8,7 @@ HIDDEN = "<hidden>"
 SECRET_CHARS_MIN = 16
 """An unverified datacenter name of this length may be a secret. Configured tokens need not be UUIDs."""
 _UUID = re.compile(r"[0-9a-f]{8}(?:(?:-|%2d)[0-9a-f]{4}){4}[0-9a-f]{8}", re.IGNORECASE)
-_URL_PASSWORD = re.compile(r"(://[^\s/:@]*:)[^\s/]+(?=@)")
+_URL_PASSWORD = re.compile(r"(://[^\s/:]*:)[^\s/]+(?=@)")
 _ARGUMENT = re.compile(r"((?:token|secret|password|api[-_]?key)=)[^\s&\"']+", re.IGNORECASE)
 
 

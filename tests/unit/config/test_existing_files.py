@@ -350,6 +350,13 @@ def test_only_the_tls_section_makes_grpc_verify_clients(
         ('ca_file = "{ca}" auto_encrypt {{ tls = true }}' + _BOTH, 8502, -1, "in plaintext"),
         (_PAIR + " server = true ports {{ grpc = 8502 }}", 8502, -1, ""),
         (_PAIR + _BOTH, -1, 8502, "Rename it"),
+        (
+            _PAIR
+            + " server = true verify_incoming = true tls {{ defaults {{ verify_incoming = true }} }}",
+            -1,
+            8503,
+            "does not apply to ports.grpc_tls",
+        ),
     ],
 )
 def test_grpc_ports_are_todays_and_never_expose_keys_silently(

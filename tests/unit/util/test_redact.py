@@ -41,3 +41,8 @@ def test_a_failed_request_shows_no_uuid(target: str) -> None:
 def test_credentials_in_urls_are_hidden() -> None:
     shown = redact_credentials('Get "http://user:p@ss@host:1/a?token=abc&b=1": refused')
     assert shown == 'Get "http://user:<hidden>@host:1/a?token=<hidden>&b=1": refused'
+
+
+def test_the_password_of_a_user_with_an_email_address_is_hidden() -> None:
+    assert redact_credentials("http://a@b.org:pw@host/") == "http://a@b.org:<hidden>@host/"
+    assert redact_credentials("http://user@host:80/a@b") == "http://user@host:80/a@b"
