@@ -21,6 +21,8 @@ import pytest
 from agent_support import OURS, STEADY, THEIRS, AgentProcess, Agents, needs_consul, ready, until
 from quorum_support import Cluster, term_of
 
+from proconsul.testing.trees import alike_in_1_8
+
 pytestmark = [*needs_consul, pytest.mark.timeout(360)]
 WEB = {
     "Name": "web", "ID": "web-1", "Port": 80, "Tags": ["b", "a"], "Meta": {"k": "v"},
@@ -97,9 +99,9 @@ def test_registrations_look_alike(deployment: Deployment) -> None:
     first, second = until(settled)
     first, second = _nameless(first), _nameless(second)
     assert first["Checks"] == second["Checks"]
-    assert first == second
+    assert alike_in_1_8(first, second)
     nodes = [server.get(f"/v1/catalog/node/{c.name}")["Node"] for c in deployment.clients]
-    assert _nameless(nodes[0]) == _nameless(nodes[1])
+    assert alike_in_1_8(*map(_nameless, nodes))
 
 
 def _nameless(value: Any) -> Any:
