@@ -180,7 +180,7 @@ class RemoteRows:
     async def token(self, secret: str, until: Until) -> ACLToken | None:
         """A token, or None if it does not exist. Raises `AclRemoteError`, `PermissionDeniedError`.
 
-        A refusal counts again only while no server responds: the token may just not have been replicated.
+        A cached "not found" is used only while no server responds, since the token may have been too new.
         """
         known, metrics, now = self.tokens.get(secret), self._env.metrics, self._env.monotonic
         if known is not None and known.value and self.tokens.is_fresh(known):
@@ -331,7 +331,7 @@ class RemoteRows:
 
     @property
     def _refreshes_in_background(self) -> bool:
-        """During an outage, waiting for `rpc_hold_timeout` would only end in the old response."""
+        """True if expired rows are used without waiting. In an outage, a wait would return the same rows."""
         is_down = self._env.monotonic() - self._failed_at < self.tokens.ttl_s
         return self._settings.down_policy == "async-cache" or (self._extends and is_down)
 

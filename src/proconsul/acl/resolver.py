@@ -139,7 +139,7 @@ class TokenResolver:
         """Returns True if `resolve` gave this authorizer because no server could check the token."""
         return authorizer is self._down
 
-    def outlasts_servers(self, secret: str) -> bool:
+    def is_valid_during_outage(self, secret: str) -> bool:
         """Returns True if a token may still see its earlier results while no server can be asked.
 
         It does not wait, but starts to look the token up, so that its expiry is known during an outage.

@@ -13,10 +13,7 @@ from proconsul.acl.resolver import ENTRIES_MAX, ROOTS, RootDeniedError, TokenRes
 from proconsul.agent.local_state import LocalState
 from proconsul.agent.tokens import AgentTokens
 from proconsul.domain.acl.authorizer import EVERYTHING, Authorizer, agent_master
-from proconsul.domain.acl.raw_envoy import (
-    authorize_raw_settings,
-    raw_settings_of,
-)
+from proconsul.domain.acl.raw_envoy import authorize_raw_settings, raw_settings_of
 from proconsul.domain.catalog import (
     CONNECT_PROXY,
     CONSUL_SERVICE,

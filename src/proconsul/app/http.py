@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from proconsul.audit.calls import RpcAudit
 
 _NO_TIMEOUT_S = 1e9
-"""It is finite, because the server finds its slowest clients by their deadlines."""
+"""Stands for no timeout. It is finite, because the server finds its slowest clients by their deadlines."""
 
 
 class HttpInterface:

@@ -1,7 +1,7 @@
 """Keeps a server from returning with very old data (`server_rejoin_age_max`).
 
 Such a server may have been replaced, and would spread members and addresses that now belong to others. The
-record lies beside Raft's log and goes with it. Consul's `server_metadata.json` describes only Consul's log.
+timestamp is in Raft's directory, so it is deleted with the log. Consul's `server_metadata.json` is ignored.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _FILE = "last-seen"
 
 
 def refuse_stale_data(data_dir: Path, age_s_max: float) -> None:
-    """Raises `ConfigError`, unless the operator is recovering the quorum or replacing Consul. Blocks."""
+    """Raises `ConfigError` for old data, except in a recovery or a migration from Consul. It blocks."""
     path = raft_directory(data_dir) / _FILE
     try:
         age_s = time.time() - int(path.read_bytes())

@@ -69,7 +69,7 @@ class SecurePorts:
         return self._contexts[_GRPC]
 
     def uses(self) -> list[Use]:
-        """Lets the agent warn before these certificates expire."""
+        """Returns the certificates in use, so that the agent can warn before they expire."""
 
         def chain(name: str) -> str:
             return self._chains[name]

@@ -44,7 +44,7 @@ _SERVER_TIMERS = (
 
 
 def declare_key_metrics(metrics: Metrics, *, is_server: bool) -> None:
-    """Lets the series that the usual dashboards and alerts need exist from the start."""
+    """Creates the series for the usual dashboards and alerts before they have values."""
     metrics.declare(_COUNTERS)
     if is_server:
         metrics.declare(_SERVER_COUNTERS, _SERVER_TIMERS)

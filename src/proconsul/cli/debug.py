@@ -23,13 +23,7 @@ from proconsul.cli.client import Client
 from proconsul.cli.command import CLIENT_FLAGS, Command, connect, err, out
 from proconsul.cli.errors import CommandError, error_prefix
 from proconsul.cli.troubleshoot import check_ports
-from proconsul.config.goflags import (
-    Parsed,
-    bool_flag,
-    duration_flag,
-    string_flag,
-    strings_flag,
-)
+from proconsul.config.goflags import Parsed, bool_flag, duration_flag, string_flag, strings_flag
 from proconsul.util.goduration import format_duration
 
 VERSION = 1

@@ -106,9 +106,9 @@ class MissingPermissionError(PermissionDeniedError):
         super().__init__(f"token {self._lack}")
 
     def for_token(self, accessor: str) -> PermissionDeniedError:
-        """Returns the error in Consul's words, which name the token. `accessor` is empty if unknown.
+        """Returns Consul's message, which names the token. `accessor` is empty if unknown.
 
-        Tokens with equal rules share their authorizer and their queries, so this is added at the edge.
+        Tokens with equal rules share their authorizer and their queries, so the accessor is added last.
         """
         if accessor == TOKEN_ANONYMOUS_ID:
             return PermissionDeniedError(

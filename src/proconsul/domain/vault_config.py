@@ -20,7 +20,7 @@ _AUTH_METHODS: dict[str, tuple[tuple[str, ...], tuple[str, ...]]] = {
     "kubernetes": (("role",), ("jwt", "token_path")),
     **dict.fromkeys(("ldap", "okta", "radius", "userpass"), (("username",), ("password",))),
 }
-"""For each type, the `Params` of which it needs one, and its other `Params`."""
+"""The `Params` of each type, in two groups. At least one of the first group is required."""
 FILE_PARAMS = {
     "role_id_file_path": "role_id",
     "secret_id_file_path": "secret_id",

@@ -12,11 +12,7 @@ import math
 from typing import Any
 
 from envoy.config.cluster.v3 import circuit_breaker_pb2, cluster_pb2, outlier_detection_pb2
-from envoy.config.core.v3 import (
-    address_pb2,
-    config_source_pb2,
-    socket_option_pb2,
-)
+from envoy.config.core.v3 import address_pb2, config_source_pb2, socket_option_pb2
 from envoy.extensions.upstreams.http.v3 import http_protocol_options_pb2
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.wrappers_pb2 import BoolValue, UInt32Value

@@ -84,7 +84,7 @@ class MeshGatewaySnapshot:
     is_dns_logical: bool = False
     banner: Banner | None = None
     limits: Mapping[str, int] | None = None
-    """The circuit breakers for calls of services. They never hold up the servers."""
+    """The circuit breakers for calls of services. They do not apply to traffic between servers."""
 
 
 @dataclass(frozen=True, slots=True)

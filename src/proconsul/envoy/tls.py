@@ -60,7 +60,7 @@ def accepting(service: str, protocol: str, *, callers: Any) -> Any:
     """Returns the transport socket of a listener that shows the certificate of `service`.
 
     `callers` is the `validation` of their certificates. Native gRPC clients insist on the ALPN name `h2`.
-    `http/1.1` is never selected, because callers that pass TCP on offer it whatever they carry.
+    `http/1.1` is never selected, because a calling TCP proxy offers it for any protocol.
     """
     context = tls_pb2.DownstreamTlsContext(require_client_certificate={"value": True})
     alpn = ("h2",) if protocol in HTTP2_PROTOCOLS else ()

@@ -30,7 +30,7 @@ UNSENT_BYTES_MAX = 512 << 10
 """Reading stops if the peer leaves this much unread. Bodies alone never get there, because a peer may be
 unable to read until we have read its own writes."""
 FRAMES_AHEAD_MAX = 32
-"""After so many frames, new requests begin and meet their limits before more are read."""
+"""Reading yields after this many frames, so that new requests start and count against their limits."""
 FRAME_HEADER_BYTES = 9
 _PREFACE_BYTES = 24
 _CONTINUATION = 9

@@ -14,7 +14,7 @@ from proconsul.net.http2 import FRAME_BYTES_MAX, FRAME_HEADER_BYTES
 from proconsul.runtime.scheduler import checkpoint
 
 OVERHEAD_BYTES_MAX = 64 << 10
-"""The limit for all that is not the body. It costs far more time per byte."""
+"""The limit for headers and control frames, which cost far more time per byte than the body."""
 _DATA, _GOAWAY = 0, 7
 _STREAM = 1
 

@@ -111,12 +111,11 @@ def read_authorities(
 
 
 def system_authorities() -> list[str]:
-    """Returns the machine's CAs as at most one bundle. SSL_CERT_FILE and SSL_CERT_DIR move them."""
+    """Returns the system's CAs in one bundle, if any. SSL_CERT_FILE and SSL_CERT_DIR override the paths."""
     file = os.environ.get("SSL_CERT_FILE") or next(filter(os.path.isfile, _SYSTEM_FILES), "")
     paths = [Path(file)]
-    for directory in filter(
-        None, (os.environ.get("SSL_CERT_DIR") or _SYSTEM_DIRECTORIES).split(":")
-    ):
+    directories = os.environ.get("SSL_CERT_DIR") or _SYSTEM_DIRECTORIES
+    for directory in filter(None, directories.split(":")):
         with suppress(OSError):
             paths += sorted(Path(directory).iterdir())
     texts = []

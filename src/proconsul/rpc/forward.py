@@ -462,12 +462,8 @@ class Forwarder:
                     if is_conditional:
                         self._note_call(method, request)
                     return await self._serve(endpoint, request, source)
-                leader = partial(
-                    self._to_leader,
-                    loop,
-                    method,
-                    deadline_of(request, began, self._config.blocking),
-                )
+                deadline = deadline_of(request, began, self._config.blocking)
+                leader = partial(self._to_leader, loop, method, deadline)
                 response = await self._forward(
                     method, request, body or encode(request), leader, source
                 )
@@ -476,9 +472,8 @@ class Forwarder:
                 if not give_up or now - began >= hold_s:
                     give_up = now + hold_s  # a query may have waited at the leader for minutes
                 again = may_repeat(method, error) and not self._server.is_leaving
-                if not again or now >= min(
-                    give_up, deadline_of(request, began, self._config.blocking)
-                ):
+                deadline = deadline_of(request, began, self._config.blocking)
+                if not again or now >= min(give_up, deadline):
                     # No variable may keep the error: the cycle with this frame would keep the request.
                     if error_for_caller(method, error) is error:
                         raise

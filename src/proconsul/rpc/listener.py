@@ -45,7 +45,7 @@ log = logging.getLogger("proconsul.rpc")
 
 TYPE_BYTE_MAX = 9
 ALPN_NAMES = tuple(purpose.alpn for purpose in Purpose if purpose.alpn not in LOCAL_PROTOCOLS)
-"""Native TLS is all that a mesh gateway can pass on. Raft always begins with a type byte."""
+"""The protocols of native TLS. Raft is not among them, because mesh gateways forward native TLS."""
 _BY_ALPN = {purpose.alpn: purpose for purpose in Purpose}
 _BY_TYPE_BYTE = {p.type_byte: p for p in Purpose if p.type_byte is not None}
 

@@ -42,7 +42,7 @@ class FreedAddresses:
         try:
             if not must_retire:
                 return await self._propose(data)
-            # Without a wait between them, no deletion comes between them in the log.
+            # Both are proposed together, so that no deletion comes between them in the log.
             _, result = await asyncio.gather(self._propose(_retirement()), self._propose(data))  # noqa: TID251 - a scope would log Raft's errors
             return result
         finally:

@@ -63,7 +63,7 @@ async def read(
 ) -> M:
     """Answers a query over a few rows. `build` returns the fields of the response.
 
-    Set `until_changed` if the index also follows other rows. A blocking query then waits for other fields.
+    Set `until_changed` if unrelated writes raise the index. A blocking query then waits for a new result.
     """
     if until_changed and options.min_query_index:
 

@@ -72,7 +72,7 @@ _LEADER_GAUGES = (
     "consul.federation.replication",
     "consul.session_ttl",
 )
-"""Only the leader updates these. Their last values on a former leader would mislead alerts."""
+"""These are dropped when leadership changes, because old values would mislead alerts."""
 
 
 class Server:

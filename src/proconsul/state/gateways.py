@@ -115,7 +115,7 @@ def effective_links(t: Tables, keys: Iterable[GatewayKey]) -> Iterator[GatewaySe
 
 
 def wake_wildcards(tx: Transaction, instance: NodeService) -> None:
-    """Wakes readers if `effective_links` depends on this instance, which must not be linked at present."""
+    """Wakes readers if `effective_links` depends on this instance. Call it while that is unlinked."""
     t = tx.t
     if WILDCARD not in t.gateway_names:
         return

@@ -22,7 +22,7 @@ _ALIASES = {
     "leader.replication.config-entry.": "leader.replication.config-entries.",
     "federation.replication.": "leader.replication.federation-state.",
 }
-"""Beginnings of names, without the prefix, and the second ones by which dashboards for Consul know them."""
+"""A metric whose name begins with a key also appears under the value, which Consul's dashboards expect."""
 
 
 class MetricNames(Struct, frozen=True):

@@ -25,7 +25,7 @@ _CODES = (
     "Unimplemented", "Internal", "Unavailable", "DataLoss", "Unauthenticated",
 )  # fmt: skip
 _STATUSES = {b"\x08\x01": "SERVING", b"\x08\x02": "NOT_SERVING", b"\x08\x03": "SERVICE_UNKNOWN"}
-"""By the encoding of the response's only field."""
+"""The names of the statuses, by the encoding of the response's only field."""
 
 
 async def probe(

@@ -26,5 +26,5 @@ class ProxyEnvironment:
 
     @property
     def has_ipv6(self) -> bool:
-        """True if the default addresses of sidecars include those of IPv6."""
+        """True if sidecars use IPv6 in addition to IPv4 by default."""
         return ":" in self.address

@@ -35,7 +35,7 @@ class ProxyInputs:
 
     def __init__(self, queries: ProxyQueries) -> None:
         self.envoy_domain = ""
-        """The trust domain in the names that the connected Envoy has, if it has any."""
+        """The trust domain in the names of the connected Envoy's clusters. It is empty for a new Envoy."""
         self._queries, self._token = queries, ""
         self._listening: dict[QueryKey, ProxyQuery] = {}
         self._used: set[QueryKey] = set()

@@ -36,7 +36,7 @@ class ProxyState:
     owner: Hashable
     """The result of `Standby.owner_of` at the last complete computation."""
     token: str
-    """The token that read them: the registration's, or an Envoy's in place of a deleted one."""
+    """The token that read the inputs. It is the registration's, or Envoy's if that one was deleted."""
 
 
 class Standby:

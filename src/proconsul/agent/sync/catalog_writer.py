@@ -1,7 +1,7 @@
 """Writes this node, its services and its checks to the catalog, or removes them there.
 
 What ACLs block counts as in sync until the next comparison, because trying again could not help before.
-Only the status of a check is not held back, so that a dead service does not stay passing.
+A check's status is then sent with the agent's token, so that a dead service does not stay passing.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ log = logging.getLogger("proconsul.anti_entropy")
 CHECKS_BYTES_MAX = 64 * 1024
 """The limit for the encoded checks in one request, so that it stays within the servers' limits."""
 WITHDRAW_AFTER_S = 30.0
-"""How long a check whose status cannot be written must be critical before its service is withdrawn. Checks
-are briefly critical after a restart, and the service cannot come back without a valid token."""
+"""If ACLs block a critical status for this long, the service is removed from the catalog. The delay is needed
+because checks are briefly critical after a restart, and the service cannot return without a valid token."""
 _WORST_FIRST = {WARNING: 1, PASSING: 2}
 """The keys for sorting checks by status. Critical ones get 0."""
 
@@ -228,7 +228,7 @@ class CatalogWriter:
         entry.in_sync = entry.check is check and not entry.deleted
 
     async def _withdraw_if_dead(self, entry: CheckEntry) -> None:
-        """Remove the check's service from the catalog. Consul's servers allow the agent's token only that."""
+        """Deregister a critical service. Consul's servers allow that, although they refuse its status."""
         service = self._state.service_entries().get(entry.check.service_id)
         since, now = entry.critical_since, asyncio.get_running_loop().time()
         if service is None or since is None or now - since < WITHDRAW_AFTER_S:

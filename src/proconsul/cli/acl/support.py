@@ -20,7 +20,6 @@ AclRow = dict[str, Any]
 
 FORMAT_FLAG = string_flag("format", "Output format {pretty|json}", "pretty")
 POLICY_MANAGEMENT_ID = "00000000-0000-0000-0000-000000000001"
-TOKEN_ANONYMOUS_ID = defaults.TOKEN_ANONYMOUS_ID
 _ID_LENGTH = 36
 
 
@@ -119,7 +118,7 @@ def _of_part(client: Client, path: str, part: str, field: str, noun: str) -> str
 def token_id(client: Client, part: str) -> str:
     """Returns the only accessor that begins with `part`. Raises CommandError."""
     if part == "anonymous":
-        return TOKEN_ANONYMOUS_ID
+        return defaults.TOKEN_ANONYMOUS_ID
     return _of_part(client, "/v1/acl/tokens", part, "AccessorID", "token")
 
 

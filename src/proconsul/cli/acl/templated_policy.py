@@ -7,12 +7,7 @@ from typing import Any
 
 from proconsul.cli.acl import support as s
 from proconsul.cli.acl import usage
-from proconsul.cli.command import (
-    NAMESPACED_FLAGS,
-    Command,
-    connect,
-    load_file,
-)
+from proconsul.cli.command import NAMESPACED_FLAGS, Command, connect, load_file
 from proconsul.cli.errors import CommandError, UsageError, error_prefix
 from proconsul.config.goflags import Flag, Parsed, bool_flag, string_flag, strings_flag
 from proconsul.util.goquote import go_quote

@@ -12,11 +12,7 @@ from typing import Any
 
 from proconsul.cli.client import ApiError, Client
 from proconsul.cli.command import CLIENT_FLAGS, NAMESPACE_FLAG, Command, connect, out
-from proconsul.cli.envoy.agent_address import (
-    find_grpc_address,
-    grpc_flags,
-    read_agent_authorities,
-)
+from proconsul.cli.envoy.agent_address import find_grpc_address, grpc_flags, read_agent_authorities
 from proconsul.cli.envoy.bootstrap import (
     ADMIN_ACCESS_LOG,
     ENVOY_VERSION_ADVISED,

@@ -106,7 +106,7 @@ def _sinks(settings: Settings) -> Iterator[dict[str, Any]]:
 
 
 def _expanded(url: str) -> str:
-    """Expands a whole URL or `HOST_IP`, as Consul does. In a host name, others would leak through DNS."""
+    """Expands `HOST_IP`, or a variable that is the whole URL. Other variables could leak through DNS."""
     variable = r"\A\$\{?\w+\}?\Z|\$HOST_IP\b|\$\{HOST_IP\}"
     return re.sub(variable, lambda found: os.path.expandvars(found[0]), url)
 

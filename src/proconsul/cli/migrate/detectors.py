@@ -1,4 +1,4 @@
-"""Finds the objects of a cluster that a deliberate difference affects. `differences` says which is which."""
+"""Finds the objects of a cluster that a deliberate difference affects. `differences` has the table."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ def unusable_selectors(findings: Findings) -> Iterator[str]:
             yield f"the selector of binding rule {rule.id}, which would fail all logins"
 
 
-def has_odd_rules(policy: Any) -> bool:
+def has_unknown_keys_or_capitals(policy: Any) -> bool:
     try:
         rules = parse_rules(policy.rules, Syntax(policy.syntax))
     except RulesError:
@@ -145,17 +145,17 @@ def hosts_of_gateways(findings: Findings) -> Iterable[str]:
     )(findings)
 
 
-def speaking(*protocols: str) -> Detector:
+def with_protocol(*protocols: str) -> Detector:
     return either(
         entries_where("service-defaults", lambda entry: entry.protocol in protocols),
         services_where(lambda row: (row.proxy.config or {}).get("protocol") in protocols),
     )
 
 
-def crowded_nodes(findings: Findings) -> Iterator[str]:
+def large_nodes(findings: Findings) -> Iterator[str]:
     tables = findings.store.tables
     for node, services in tables.services.items():
-        if len(services) + len(tables.checks.get(node, ())) > 10_000:  # large ones reach it sooner
+        if len(services) + len(tables.checks.get(node, ())) > 10_000:  # the limit depends on size
             yield f"node/{node}"
 
 

@@ -24,7 +24,7 @@ class Difference(NamedTuple):
 
 
 def check_differences(findings: Findings) -> None:
-    """Call it after the members, the state and the configuration have been read."""
+    """Adds the differences to `findings`, which must have the members, state and configuration."""
     for title, detect, is_obstacle in DIFFERENCES:
         if affected := sorted(set(detect(findings))):
             findings.differences[title] = affected
@@ -81,7 +81,8 @@ DIFFERENCES = (
         d.with_acls(d.checks_where(is_foreign_alias)),
     ),
     Difference(
-        "Levels in capitals count when policies are merged", d.rows_where(POLICIES, d.has_odd_rules)
+        "Levels in capitals count when policies are merged",
+        d.rows_where(POLICIES, d.has_unknown_keys_or_capitals),
     ),
     Difference("A refused login gets 403 and the reason", d.unusable_selectors, is_obstacle=True),
     Difference(
@@ -141,7 +142,7 @@ DIFFERENCES = (
         ),
     ),
     Difference("Calls fail over as soon as a connection fails", _PROXIES),
-    Difference("A gRPC call ends at its own deadline", d.speaking("grpc")),
+    Difference("A gRPC call ends at its own deadline", d.with_protocol("grpc")),
     Difference(
         "Prepared queries as upstreams run every 2 s instead of 30 s",
         d.services_where(
@@ -174,7 +175,7 @@ DIFFERENCES = (
     Difference("An agent starts without syslog", d.setting("enable_syslog", "log.syslog_facility")),
     Difference("Metrics have Consul's names if they measure the same", _METRICS_SINKS),
     Difference("Profiles show Python's tasks in place of goroutines", d.setting("enable_debug")),
-    Difference("An agent holds about 30,000 services and checks", d.crowded_nodes),
+    Difference("An agent holds about 30,000 services and checks", d.large_nodes),
     Difference("// and .. are part of a key, name or ID", attrgetter("odd_keys")),
     Difference("A key with the segment .., or a space at either end", attrgetter("odd_keys")),
     Difference(
@@ -184,14 +185,15 @@ DIFFERENCES = (
     Difference("The CA signs one identity per certificate", d.own_root),
     Difference(
         "An application with the protocol http2 or grpc always gets HTTP/2",
-        d.speaking("http2", "grpc"),
+        d.with_protocol("http2", "grpc"),
     ),
     Difference(
         "Clusters for failover have other names",
         d.entries_where("service-resolver", attrgetter("failover")),
     ),
     Difference(
-        "X-Forwarded-Client-Cert describes only the caller", d.speaking("http", "http2", "grpc")
+        "X-Forwarded-Client-Cert describes only the caller",
+        d.with_protocol("http", "http2", "grpc"),
     ),
     Difference("The wildcard of a gateway matches every registered service", d.wildcard_gateways),
     Difference("connect envoy refuses only an Envoy before 1.32", _PROXIES),

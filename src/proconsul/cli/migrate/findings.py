@@ -62,7 +62,7 @@ class Member(Struct, frozen=True):
 
 
 class Findings(Struct):
-    """The result of all checks. Only `store` and `config`, from which they follow, contain secrets."""
+    """The result of all checks. Only the inputs `store` and `config` contain secrets."""
 
     members: list[Member] = field(default_factory=list)
     missing: dict[str, set[str]] = field(default_factory=dict)
@@ -183,7 +183,7 @@ class Findings(Struct):
                 self.warnings.append(f"{'/'.join(key)} could not be written again: {problem}")
 
     def check_other_agents(self, *, are_checked: bool) -> None:
-        """Names the agents whose checks and tokens only their own machines know."""
+        """Lists the agents that must be checked on their own machines."""
         tables = self.store.tables
         done = {self.rehearsed, *(m.name for m in self.members if m.version == PROCONSUL)}
         for key, node in sorted(tables.nodes.items()):

@@ -42,7 +42,7 @@ Attempt: TypeAlias = tuple[str, Callable[[], Awaitable[object]]]
 
 
 async def check_handshakes(findings: Findings) -> None:
-    """Call it after the members, the state and the configuration have been read."""
+    """Adds failed handshakes to `findings`, which must have the members, state and configuration."""
 
     async def attempt(peer: str, work: Callable[[], Awaitable[object]]) -> None:
         try:
@@ -96,7 +96,7 @@ def _load_files(findings: Findings, config: AgentConfig) -> TlsContexts | None:
 
 
 def _accept_own_certificate(tls: TlsContexts) -> None:
-    """Verifies it as that of a client, as our servers will. Raises `ssl.SSLError`."""
+    """Verifies the agent's certificate as a client certificate. Raises `ssl.SSLError`."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     client = tls.client(verify=False).wrap_bio(to_client, to_server)
     server = tls.server(client_certificate=True).wrap_bio(to_server, to_client, server_side=True)

@@ -79,7 +79,7 @@ def belongs_to(config: AgentConfig, agent: dict[str, Any]) -> bool:
 
 
 class Rehearsal:
-    """What our agent would register with these files, compared with the running agent."""
+    """Compares the services and checks in the files with those of the running agent."""
 
     def __init__(self, findings: Findings, client: Client, config: AgentConfig) -> None:
         """Raises `ProconsulError` if the agent would not start, and `OSError`."""
@@ -99,10 +99,8 @@ class Rehearsal:
         services, checks = build.definitions(self._config)
         for given in services:
             for each in expand_sidecar(given, lambda: self._services, self._settings.sidecar_ports):
-                service, token = (
-                    with_defaults(each.service),
-                    each.token or self._tokens.registration,
-                )
+                service = with_defaults(each.service)
+                token = each.token or self._tokens.registration
                 self._services[service.id], self._service_tokens[service.id] = service, token
                 for check_id, how in zip(check_ids(each), each.checks, strict=True):
                     self._checks[check_id] = _Check(how, service.id, token, True)

@@ -90,7 +90,10 @@ class Authorizer:
         return token not in {"", ANONYMOUS_SECRET} and not self.is_unrestricted()
 
     def require(self, permission: Permission, *name: str) -> None:
-        """Raises `MissingPermissionError`, which shows the resource's `name`. Take that from the request."""
+        """Raises `MissingPermissionError` unless the token has the permission.
+
+        The error shows the resource's `name`, so that must come from the request and not from a stored row.
+        """
         if not getattr(self, permission.replace(":", "_"))(*name):
             raise MissingPermissionError(permission, *name)
 

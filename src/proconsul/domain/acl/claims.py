@@ -73,7 +73,7 @@ class MappedClaims(Struct, frozen=True):
     """The claims that selectors see. Those that a JWT lacks have no key."""
 
     STRICT_MATCHES = True
-    """A missing claim matches no pattern. Otherwise it would get what `^admin-` grants."""
+    """A missing claim matches no pattern. Otherwise a JWT without it would satisfy `matches "^admin-"`."""
 
     value: dict[str, str]
     list: dict[str, builtins.list[str]]

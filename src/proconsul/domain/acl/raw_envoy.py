@@ -25,7 +25,7 @@ def raw_settings(
     logs: AccessLogs | UnsetType | None = None,
     extensions: list[EnvoyExtension] | UnsetType | None = None,
 ) -> Iterator[RawSetting]:
-    """Yields the escape hatches and bootstrap overrides in any spelling, and what is as powerful."""
+    """Yields the escape hatches and bootstrap overrides in any spelling, log settings and extensions."""
     for config in filter(None, configs):
         for key, value in config.items():
             name = str(key).casefold()

@@ -14,9 +14,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.acl.raw_envoy import (
-    RawSetting,
-)
+from proconsul.domain.acl.raw_envoy import RawSetting
 from proconsul.domain.base import GoStruct, Uint64
 from proconsul.domain.definitions import multierror
 from proconsul.domain.errors import DomainError

@@ -11,10 +11,7 @@ from typing_extensions import override
 
 from proconsul.domain.access_logs import AccessLogs
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.domain.acl.raw_envoy import (
-    RawSetting,
-    raw_settings,
-)
+from proconsul.domain.acl.raw_envoy import RawSetting, raw_settings
 from proconsul.domain.catalog import (
     EnvoyExtension,
     ExposeConfig,

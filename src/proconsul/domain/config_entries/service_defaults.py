@@ -9,10 +9,7 @@ from msgspec import UNSET, UnsetType, field
 from msgspec.structs import replace
 from typing_extensions import override
 
-from proconsul.domain.acl.raw_envoy import (
-    RawSetting,
-    raw_settings,
-)
+from proconsul.domain.acl.raw_envoy import RawSetting, raw_settings
 from proconsul.domain.base import Int64
 from proconsul.domain.catalog import (
     EnvoyExtension,

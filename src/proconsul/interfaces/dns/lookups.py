@@ -133,7 +133,7 @@ class Lookups:
     async def _during_outage(self, request: o.ServiceSpecificRequest) -> ViewResponse | None:
         """Returns the last known instances if one is healthy. Only a server knows where to fail over to."""
         core, settings = self._agent.core, self._settings
-        if core.views is None or not core.acl.outlasts_servers(self._token):
+        if core.views is None or not core.acl.is_valid_during_outage(self._token):
             return None
         out = await core.views.read_during_outage(request, settings.max_stale_ns)
         if out is None or not any(

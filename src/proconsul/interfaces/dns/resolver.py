@@ -15,12 +15,7 @@ from proconsul.domain import catalog as c
 from proconsul.domain.prepared_query import InAnyOrder
 from proconsul.interfaces.dns import addresses
 from proconsul.interfaces.dns.failover import nearest_instances
-from proconsul.interfaces.dns.instances import (
-    InstanceRecords,
-    Shape,
-    address_record,
-    meta_records,
-)
+from proconsul.interfaces.dns.instances import InstanceRecords, Shape, address_record, meta_records
 from proconsul.interfaces.dns.lookups import Lookups, MustWait, rcode_of
 from proconsul.interfaces.dns.parents import Parents
 from proconsul.interfaces.dns.preparation import Preparation, Prepared

@@ -10,13 +10,7 @@ from typing import NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from proconsul.domain.base import GoStruct
-from proconsul.domain.catalog import (
-    CRITICAL,
-    PASSING,
-    WARNING,
-    HealthCheck,
-    NodeService,
-)
+from proconsul.domain.catalog import CRITICAL, PASSING, WARNING, HealthCheck, NodeService
 from proconsul.domain.definitions import (
     CheckDefinition,
     CheckType,

@@ -37,12 +37,7 @@ from proconsul.interfaces.http.options import (
 )
 from proconsul.interfaces.http.paths import Patterns
 from proconsul.interfaces.http.profiler import Profiler
-from proconsul.interfaces.http.query import (
-    ApiRequest,
-    decode_path,
-    parse_params,
-    split_target,
-)
+from proconsul.interfaces.http.query import ApiRequest, decode_path, parse_params, split_target
 from proconsul.interfaces.http.request_log import FailedRequest
 from proconsul.interfaces.http.responses import (
     FAILED_QUERY_HEAD,

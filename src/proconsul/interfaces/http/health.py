@@ -5,17 +5,10 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from proconsul.agent.cache_types import HEALTH_SERVICES
-from proconsul.domain.catalog import (
-    IndexedCheckServiceNodes,
-    IndexedHealthChecks,
-)
+from proconsul.domain.catalog import IndexedCheckServiceNodes, IndexedHealthChecks
 from proconsul.domain.errors import MissingPermissionError
 from proconsul.domain.json_view import json_view
-from proconsul.domain.options import (
-    ChecksInStateRequest,
-    DCSpecificRequest,
-    ServiceSpecificRequest,
-)
+from proconsul.domain.options import ChecksInStateRequest, DCSpecificRequest, ServiceSpecificRequest
 from proconsul.interfaces.http.api import HandlerResult, HttpApi
 from proconsul.interfaces.http.catalog import node_request, service_request
 from proconsul.interfaces.http.errors import bad_request

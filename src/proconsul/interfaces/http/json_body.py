@@ -53,7 +53,7 @@ def count_rows(document: Any) -> int:
 
 
 def encode_json(document: Any, *, pretty: bool = False, newline: bool = True) -> Iterator[bytes]:
-    """Yields the JSON, one batch of rows at a time. `pretty` indents it, and ends it with the `newline`."""
+    """Yields the JSON, one batch of rows at a time. `newline` ends `pretty` output with a line break."""
     yield from _encode(document, b"\n" if pretty else b"")
     if pretty and newline:
         yield b"\n"

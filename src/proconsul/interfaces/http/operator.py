@@ -94,7 +94,7 @@ def autopilot_configuration(api: HttpApi, req: ApiRequest) -> HandlerResult:
 
 
 def _autopilot_config(body: bytes) -> AutopilotConfig:
-    """Missing settings get their defaults. With zeros, autopilot would take every follower for unhealthy."""
+    """Missing settings get their defaults. With zeros, every follower would count as unhealthy."""
     given = parse_as(body, dict, "api.AutopilotConfiguration")
     named = {key.lower() for key, value in given.items() if value is not None}
     defaults = {

@@ -13,11 +13,7 @@ from typing import Any
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from proconsul.domain.catalog import (
-    CONNECT_PROXY,
-    CheckServiceNode,
-    NodeInfo,
-)
+from proconsul.domain.catalog import CONNECT_PROXY, CheckServiceNode, NodeInfo
 from proconsul.domain.errors import is_no_leader
 from proconsul.domain.gateways import GatewayService, ServiceInfo
 from proconsul.domain.json_view import json_view

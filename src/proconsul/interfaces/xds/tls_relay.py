@@ -22,7 +22,7 @@ from proconsul.util.address import host_port
 
 HANDSHAKE_S = 10.0
 CONNECTIONS_MAX = 2100
-"""Per address. It is as many as the gRPC server accepts."""
+"""The limit for each listener. It equals that of the gRPC server."""
 
 
 class TlsRelay:
@@ -35,7 +35,7 @@ class TlsRelay:
         self.bind = f"unix-abstract:{self._backend}"
         """The address on which the gRPC server must listen."""
         self.clients: dict[str, str] = {}
-        """The client's address by the relay's, both in gRPC's form. Any local process can connect to
+        """Maps the relay's sockets to their clients, in gRPC's form. Any local process can connect to
         `bind`, so the server must refuse peers that are not listed here."""
         self.wanted, self.ready = asyncio.Event(), asyncio.Event()
         """The first request sets `wanted`. Requests wait until the server sets `ready`."""

@@ -1,6 +1,6 @@
 """Sends one request to a server that may be hostile: with httpcore, or by HTTP/2 if TLS has agreed on it.
 
-It serves checks, Docker and watch handlers. The caller opens the connection and sets the timeout. Load this
+It serves `fetch` and the checks for Docker. The caller opens the connection and sets the timeout. Load this
 module with `workers.load`, because httpcore takes 0.1 s and 5 MB.
 """
 
@@ -70,9 +70,9 @@ async def send_request(
     Raises OSError, or ValueError if the request or the head of the response is invalid.
     """
     fields, target = _fields(method, headers, body), quote(target, safe=punctuation)
-    if asks_for_gzip := method != "HEAD" and not {"accept-encoding", "range"} & {
-        *map(str.lower, headers)
-    }:
+    names = {name.lower() for name in headers}
+    asks_for_gzip = method != "HEAD" and names.isdisjoint({"accept-encoding", "range"})
+    if asks_for_gzip:
         fields.append((b"Accept-Encoding", b"gzip"))
     tls = writer.get_extra_info("ssl_object")
     if tls is not None and tls.selected_alpn_protocol() == "h2":

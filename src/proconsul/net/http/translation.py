@@ -48,7 +48,7 @@ def translate_head(fields: Iterable[tuple[bytes, bytes]], *, has_body: bool) -> 
 
 
 class ResponseTranslator:
-    """Takes apart what `Outgoing` writes for one request. That never splits a head or a chunk."""
+    """Parses one response from `Outgoing`, which never splits a head or a chunk between two writes."""
 
     def __init__(self, request: Iterable[tuple[bytes, bytes]]) -> None:
         self._has_body = (b":method", b"HEAD") not in request
@@ -58,7 +58,7 @@ class ResponseTranslator:
         self._body: list[bytes] = []
 
     def feed(self, data: bytes) -> list[tuple[bytes, bytes]]:
-        """Keeps the body within one write. Returns the fields of HTTP/2 if it began with a head."""
+        """Takes one write, and buffers its part of the body. Returns the headers if it has a head."""
         fields = []
         if self._missing is None:
             head, _, data = data.partition(b"\r\n\r\n")

@@ -8,9 +8,7 @@ from msgspec.structs import replace
 from proconsul.domain.acl import bindings
 from proconsul.domain.acl import requests as r
 from proconsul.domain.acl import types as t
-from proconsul.domain.errors import (
-    DomainError,
-)
+from proconsul.domain.errors import DomainError
 from proconsul.domain.filters.filter import FilterError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.validate import is_uuid

@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 
 def require(allowed: bool, permission: str = "", name: str = "") -> None:
-    """Raises `PermissionDeniedError` unless allowed. It is for what `Authorizer.require` cannot check."""
+    """Raises `PermissionDeniedError` unless allowed. Prefer `Authorizer.require` for one permission."""
     if not allowed:
         raise MissingPermissionError(permission, name) if permission else PermissionDeniedError()
 
@@ -47,7 +47,7 @@ def readable_services(authorizer: Authorizer) -> Callable[[str], bool]:
 class AclFilter:
     """Removes the rows that a caller may not read from one result, and notes whether there were any.
 
-    Apply it before `?filter`. Otherwise the note would answer any question about hidden rows.
+    Apply it before `?filter`. Otherwise a caller could test any expression against the hidden rows.
     """
 
     def __init__(self, authorizer: Authorizer, token: str) -> None:
@@ -64,7 +64,7 @@ class AclFilter:
     def result(
         self, index: int, fields: dict[str, Any], watch: Watch
     ) -> QueryResult[dict[str, Any]]:
-        """Returns the result of a scan, whose fields include the note."""
+        """Returns the result of a scan, with `is_filtered` added to its fields."""
         return QueryResult(index, fields | {"is_filtered": self.is_filtered}, watch)
 
     def note(self, is_visible: bool) -> bool:

@@ -108,7 +108,7 @@ class ConnectCa:
 
 
 def _public(root: ca.CARoot) -> ca.CARoot:
-    """Clients join these texts into bundles, so each must end with a newline."""
+    """Returns the root without its key. Each PEM ends with a newline, because clients concatenate them."""
     first, *others = (
         pem.removesuffix("\n") + "\n" for pem in (root.root_cert, *(root.intermediate_certs or ()))
     )
@@ -117,7 +117,7 @@ def _public(root: ca.CARoot) -> ca.CARoot:
 
 
 async def _initialize(authority: CertificateAuthority) -> None:
-    """Every server would fail alike with a wrong key, and only a leader can accept a correction."""
+    """Initializes the CA. A wrong key is only logged, because correcting it needs a leader."""
     try:
         await authority.initialize_primary()
     except ProconsulError as error:

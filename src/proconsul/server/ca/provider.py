@@ -65,7 +65,7 @@ class CaProvider(Struct, frozen=True):
 
     @property
     def _typed_id(self) -> str:
-        """Consul's ID since 1.11. We use it only from a change of the key's type to `adopt_old_state`."""
+        """The ID that Consul uses since 1.11. We use it only while the type of the key changes."""
         return self._state_id(self.config.private_key_type, str(self.config.private_key_bits))
 
     def _state_id(self, *key_type: str) -> str:

@@ -90,14 +90,11 @@ def _refuse_new_key_type(authority: CertificateAuthority, config: ca.CAConfigura
     if before is None or not before.is_primary or not before.root:
         return
     root, wanted = authority.active_root(), ca_config.parse(config.config).key_type
-    is_same_mount = (vault.access.address, vault.root) == (
-        before.vault.access.address,
-        before.vault.root,
+    is_same_mount = (
+        vault.access.address == before.vault.access.address and vault.root == before.vault.root
     )
-    if is_same_mount and wanted not in (
-        before.config.key_type,
-        (root.private_key_type, root.private_key_bits),
-    ):
+    current_types = before.config.key_type, (root.private_key_type, root.private_key_bits)
+    if is_same_mount and wanted not in current_types:
         raise CaError("cannot update PrivateKeyType or PrivateKeyBits without changing RootPKIPath")
 
 

@@ -10,11 +10,7 @@ from proconsul.domain import intention as ixn
 from proconsul.domain import virtual_ips as v
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.bounds import long_name
-from proconsul.domain.catalog import (
-    IndexedServiceList,
-    ServiceName,
-    mesh_name,
-)
+from proconsul.domain.catalog import IndexedServiceList, ServiceName, mesh_name
 from proconsul.domain.config_entries import kinds as c
 from proconsul.domain.config_entries.resolve import central_upstreams, resolve
 from proconsul.domain.mesh_requests import IntentionMatchEntry, ServiceConfigRequest

@@ -15,11 +15,7 @@ from msgspec.structs import replace
 from proconsul.domain import catalog as c
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.acl.gateways import gateway_denied, needs_existing_gateway
-from proconsul.domain.acl.raw_envoy import (
-    RawSetting,
-    authorize_raw_settings,
-    raw_settings_of,
-)
+from proconsul.domain.acl.raw_envoy import RawSetting, authorize_raw_settings, raw_settings_of
 from proconsul.domain.config_entries.kinds import (
     PROXY_CONFIG_GLOBAL,
     PROXY_DEFAULTS,
@@ -93,7 +89,7 @@ class CatalogPermissions:
     def _approved_settings(
         self, service: c.NodeService, stored: c.NodeService | None
     ) -> Iterator[RawSetting]:
-        """Agents merge the defaults into a proxy, and repeat it with each check, under its own token."""
+        """Yields the stored and the central raw settings, which agents send with the service's token."""
         if stored is not None:
             yield from raw_settings_of(stored.proxy)
         name = service.proxy.destination_service_name or service.service

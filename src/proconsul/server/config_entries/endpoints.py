@@ -13,9 +13,7 @@ from msgspec.structs import replace
 
 from proconsul.domain import mesh_requests as m
 from proconsul.domain import options as o
-from proconsul.domain.acl.raw_envoy import (
-    authorize_raw_settings,
-)
+from proconsul.domain.acl.raw_envoy import authorize_raw_settings
 from proconsul.domain.base import encode
 from proconsul.domain.bounds import excess_in_entry
 from proconsul.domain.config_entries import kinds as c

@@ -36,7 +36,7 @@ class HiddenKeys:
         self._acl.note(self._stored <= self._shown)
 
     def watched(self, watch: Watch) -> Watch:
-        """Notes the outcome, and returns a watch under which a response is cached only while it holds."""
+        """Notes whether keys are hidden. The returned watch expires cached responses when that changes."""
         self.note()
         had_hidden = self._stored > self._shown
         return watch.cached_while(lambda: (self._count() > self._shown) == had_hidden)

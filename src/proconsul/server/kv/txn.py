@@ -13,10 +13,7 @@ from msgspec.structs import replace
 from proconsul.domain import kv
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.base import is_byte_field, is_nil
-from proconsul.domain.bounds import (
-    excess_in_checks,
-    excess_in_node,
-)
+from proconsul.domain.bounds import excess_in_checks, excess_in_node
 from proconsul.domain.errors import DomainError
 from proconsul.domain.messages import MessageType
 from proconsul.domain.txn import (

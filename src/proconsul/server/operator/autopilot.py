@@ -109,10 +109,8 @@ class Autopilot:
         """Returns `health`. A follower first checks it again, unless it has just done so."""
         if not self._context.is_leader:
             async with self._observing:
-                config, now = (
-                    self._context.store.autopilot().value,
-                    asyncio.get_running_loop().time(),
-                )
+                config = self._context.store.autopilot().value
+                now = asyncio.get_running_loop().time()
                 if now >= self._observed_at + HEALTH_S:
                     silent_s = self._raft.last_contact_s or 0.0
                     await asyncio.sleep(SILENCE_S - silent_s + AFTER_HEARTBEATS_S)
@@ -131,14 +129,11 @@ class Autopilot:
         )
         now_ns = self._context.unix_ns()
         leader = views.leader_address()
-        if (
-            not self._context.is_leader
-        ):  # without the leader's position, no server counts as healthy
-            led = next(
-                (stats.get(p.id) for p in raft.configuration()[0].servers if p.address == leader),
-                None,
-            )
-            last_index, last_term = (led.last_index, led.last_term) if led else (0, -1)
+        if not self._context.is_leader:
+            # Without the end of the leader's log, no server counts as healthy.
+            peers = raft.configuration()[0].servers
+            end = next((stats.get(peer.id) for peer in peers if peer.address == leader), None)
+            last_index, last_term = (end.last_index, end.last_term) if end else (0, -1)
         rows: list[ap.ServerHealth] = []
         for peer in raft.configuration()[0].servers:
             row = _row(peer, leader, members.get(peer.id), stats.get(peer.id))

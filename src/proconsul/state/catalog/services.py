@@ -9,12 +9,7 @@ from operator import attrgetter
 from msgspec.structs import replace
 
 from proconsul.domain.base import deep_equal
-from proconsul.domain.catalog import (
-    DEFAULT_WEIGHTS,
-    NodeService,
-    connect_target,
-    mesh_name,
-)
+from proconsul.domain.catalog import DEFAULT_WEIGHTS, NodeService, connect_target, mesh_name
 from proconsul.domain.compact import compact_service
 from proconsul.domain.config_entries.kinds import ConfigEntry
 from proconsul.domain.definitions import with_stored_sidecar
@@ -23,10 +18,7 @@ from proconsul.domain.validate import check_service_meta
 from proconsul.domain.virtual_ips import GATEWAY_TAG
 from proconsul.state import gateways, virtual_ips
 from proconsul.state.catalog.checks import delete_checks_of_instance
-from proconsul.state.catalog.indexes import (
-    raise_service,
-    service_index,
-)
+from proconsul.state.catalog.indexes import raise_service, service_index
 from proconsul.state.errors import MISSING_NODE, StateError
 from proconsul.state.keys import require_key, same_node_name
 from proconsul.state.tables import (
