@@ -16,7 +16,7 @@ def test_consul_agrees_on_retired_addresses_and_a_root_of_another_type(tmp_path:
         return str(row["ServiceTaggedAddresses"]["consul-virtual"]["Address"])
 
     with closing(Agents(tmp_path)) as agents:
-        cluster = Cluster(agents, "coo")
+        cluster = Cluster(agents, "coo")  # codespell:ignore coo
         cluster.led_by(ours=True)
         consul, leader, used = cluster.servers[0], cluster.leader(), set()
         gateway = {"Kind": "terminating-gateway", "Name": "out", "Services": [{"Name": "*"}]}

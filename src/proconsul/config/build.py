@@ -108,18 +108,13 @@ class Builder:
         automatic = auto_encrypt.build(get("auto_encrypt", {}), self._warnings)
         ports = self._ports()
         grpc_tls_is_explicit = bool(self._m.origin("ports.grpc_tls"))
-        if (
-            get("server")
-            and tls_grpc.has_certificate
-            and ports.grpc < 0
-            and not grpc_tls_is_explicit
-        ):
+        server = get("server")
+        if server and tls_grpc.has_certificate and ports.grpc < 0 and not grpc_tls_is_explicit:
             ports = replace(ports, grpc_tls=GRPC_TLS_PORT)
         if not automatic.tls:
             ports = self._without_tls(ports, https=tls_https, grpc_tls=tls_grpc)
         addresses = AddressBuilder(self._m, ports, self._interfaces)
         datacenter = get("datacenter", "").lower()
-        server = get("server")
         bootstrap, expect = get("bootstrap", False), get("bootstrap_expect", 0)
         if expect == 1:
             self._warnings.append(
