@@ -12,6 +12,8 @@ import tomllib
 from functools import cache
 from pathlib import Path
 
+from proconsul.cli.migrate.differences import DIFFERENCES
+
 ROOT = Path(__file__).resolve().parents[3]
 TABLE = Path(__file__).parent / "divergences.toml"
 
@@ -62,3 +64,14 @@ def test_the_tests_exist() -> None:
         or name.split("::")[1].partition("[")[0] not in names_in(name.split("::")[0])
     ]
     assert not missing
+
+
+def test_migrate_check_detects_every_divergence_or_a_reason_says_why_not() -> None:
+    by_reason = tomllib.loads(TABLE.with_name("undetected.toml").read_text())
+    keys = [row.title for row in DIFFERENCES] + [key for keys in by_reason.values() for key in keys]
+    lines = entries()
+    undecided = [line for line in lines if sum(map(line.startswith, keys)) != 1]
+    stale = [key for key in keys if sum(line.startswith(key) for line in lines) != 1]
+    assert (undecided, stale) == ([], []), (
+        "each entry needs one row, in cli/migrate/differences.py or in undetected.toml"
+    )

@@ -195,8 +195,15 @@ DIFFERENCES = (
         "X-Forwarded-Client-Cert describes only the caller",
         d.with_protocol("http", "http2", "grpc"),
     ),
-    Difference("The wildcard of a gateway matches every registered service", d.wildcard_gateways),
-    Difference("connect envoy refuses only an Envoy before 1.32", _PROXIES),
+    Difference(
+        "The wildcard of an ingress gateway misses a service of which only a proxy is registered",
+        d.wildcard_gateways,
+    ),
+    Difference("connect envoy refuses no version of Envoy", _PROXIES),
+    Difference(
+        "At a gateway, a call without a subset reaches all instances",
+        d.entries_where("service-resolver", attrgetter("default_subset")),
+    ),
     Difference(
         "If an agent advertises an IPv6 address, its Envoy sidecars use both families",
         d.setting("advertise_addr", "addresses.advertise", lambda host: ":" in host),
