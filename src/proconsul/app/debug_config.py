@@ -103,7 +103,7 @@ _GENERAL = {
     "coordinate_update_period_s": "ConsulCoordinateUpdatePeriod",
     "central_service_config": "EnableCentralServiceConfig",
     **dict.fromkeys((
-        "auto_reload_config", "config_entries", "federation_state_prune_interval_s",
+        "auto_reload_config", "config_entries", "federation_state_prune_interval_s", "grpc_tls_is_explicit",
         "grpc_keepalive_interval_s", "grpc_keepalive_timeout_s", "primary_gateways", "use_streaming_backend",
     ), ""),
 }  # fmt: skip
