@@ -10,7 +10,7 @@ from urllib.parse import quote, urlsplit
 
 from proconsul.agent.checks.network import ProbeError
 from proconsul.agent.checks.scripts import ScriptResult, captured
-from proconsul.net.http.fetch import RESPONSE_BYTES_MAX
+from proconsul.net.http.limits import RESPONSE_BYTES_MAX
 from proconsul.runtime.workers import load
 
 DEFAULT_HOST = "unix:///var/run/docker.sock"

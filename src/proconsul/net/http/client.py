@@ -19,7 +19,7 @@ import httpcore
 from typing_extensions import override
 
 from proconsul.net import http2_client
-from proconsul.net.http.fetch import RESPONSE_BYTES_MAX
+from proconsul.net.http.limits import RESPONSE_BYTES_MAX
 from proconsul.net.http.message import STATUS_LINES, reason
 from proconsul.net.http.syntax import FIELD_VALUE, TOKEN
 from proconsul.runtime.scheduler import checkpoint

@@ -12,6 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 from urllib.parse import urljoin
 
+from proconsul.net.http.limits import RESPONSE_BYTES_MAX
 from proconsul.net.outbound import converse, tls_context
 from proconsul.runtime.scheduler import checkpoint
 from proconsul.runtime.workers import load
@@ -22,8 +23,6 @@ if TYPE_CHECKING:
     from proconsul.net.http.client import ClientResponse
 
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
-RESPONSE_BYTES_MAX = 1 << 20
-"""How much of a response is read by default, head and body together."""
 
 
 async def fetch(

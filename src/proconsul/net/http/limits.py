@@ -6,6 +6,9 @@ from msgspec import Struct
 
 from proconsul.util import defaults
 
+RESPONSE_BYTES_MAX = 1 << 20
+"""How much of another server's response is read by default, head and body together."""
+
 
 class HttpLimits(Struct, frozen=True):
     """Limits for what a client may send, keep in memory, and delay."""
