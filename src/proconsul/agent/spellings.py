@@ -1,4 +1,4 @@
-"""Finds the IDs that the catalog takes for the same one. It ignores their case, and an agent does not."""
+"""Finds IDs that differ only in case. The catalog treats them as one ID, but an agent does not."""
 
 from __future__ import annotations
 

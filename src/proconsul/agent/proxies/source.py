@@ -189,7 +189,7 @@ class ProxySource:
             state.inputs.envoy_domain = naming_domain
             async with aclosing(self._follow(proxy_id, token, state)) as configurations:
                 async for resources in configurations:
-                    yield resources
+                    yield resources  # noqa: ASYNC119 - the caller uses aclosing
 
     async def _follow(
         self, proxy_id: str, token: str, state: ProxyState

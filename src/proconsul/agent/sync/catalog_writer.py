@@ -219,7 +219,7 @@ class CatalogWriter:
             await self._caller(methods.CATALOG_REGISTER, request)
         except ProconsulError as error:
             if is_blocked(error):
-                await self._withdraw_if_dead(entry)
+                await self._withdraw_if_dead(entry)  # noqa: ASYNC120 - a cancelled sync needs no error
             elif not is_refusal(error):  # a refusal means that the service is gone
                 raise
         else:

@@ -149,13 +149,14 @@ async def _exchange(
             content=_chunks(body) if any(body) else None,
         ) as response:
             stream.is_in_head = False
-            yield {name.lower(): value for name, value in reversed(response.headers)} | {
+            headers = {name.lower(): value for name, value in reversed(response.headers)}
+            yield headers | {  # noqa: ASYNC119 - the caller uses aclosing
                 b":status": b"%d" % response.status,
                 b":reason": response.extensions["reason_phrase"],
             }
             async for chunk in response.aiter_stream():
                 stream.blanks = 0
-                yield chunk
+                yield chunk  # noqa: ASYNC119 - the caller uses aclosing
     except httpcore.LocalProtocolError:  # its message may quote a token
         raise ValueError(_INVALID) from None
     except httpcore.RemoteProtocolError as error:
