@@ -79,7 +79,7 @@ class HttpInMemory:
         agent: Any = SimpleNamespace(
             metrics=self.metrics, rpc=core.rpc, try_rpc=core.try_rpc,
             contact_if_unchanged=core.contact_if_unchanged, counts_calls=core.counts_calls,
-            reader=self.reader, access=SimpleNamespace(has_been_valid=bool),
+            reader=self.reader, access=SimpleNamespace(has_been_valid=bool, accessor=str),
         )  # fmt: skip
         config = HttpApiConfig("dc1", "n1", lambda: self.default_token, acls_enabled=acls)
         self._api = build_api(agent, config)

@@ -58,7 +58,7 @@ class ClientInMemory:
         self.agent: Any = SimpleNamespace(
             metrics=metrics, rpc=core.rpc, try_rpc=core.try_rpc, cache=cache, counts_calls=bool,
             contact_if_unchanged=core.contact_if_unchanged, state_version=core.state_version,
-            access=SimpleNamespace(has_been_valid=bool), core=core,
+            access=SimpleNamespace(has_been_valid=bool, accessor=str), core=core,
         )  # fmt: skip
         self.http = copy.copy(server)
         """Its `ask` and `lookup` go to the client."""

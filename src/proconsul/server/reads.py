@@ -12,7 +12,7 @@ from proconsul.domain.options import QueryMeta, QueryOptions
 from proconsul.rpc.blocking import BlockingQuery, block, wait_s
 from proconsul.rpc.dependencies import current
 from proconsul.rpc.table import Call
-from proconsul.server.acl.filtering import AclFilter
+from proconsul.server.acl_filtering import AclFilter
 from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import QueryCache, Scan, ScanResult
 from proconsul.state.watch import QueryResult, Watch

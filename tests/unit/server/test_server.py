@@ -294,7 +294,7 @@ def test_three_servers_elect_forward_and_lose_their_leader(tmp_path: Path) -> No
             stale = await follower.call(methods.KVS_GET, _get("a", allow_stale=True))
             shown = leader.metrics.prometheus()
             for other in servers:
-                name = f"rpc_{other.config.identity.node_id}_count".replace("-", "_")
+                name = f'rpc_count{{peer_id="{other.config.identity.node_id}"}}'
                 assert (f"appendEntries_{name}" in shown) is (other is not leader)
             assert stale.known_leader
             with pytest.raises(ProconsulError, match="Must provide key"):

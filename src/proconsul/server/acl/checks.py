@@ -26,7 +26,7 @@ from proconsul.domain.acl.types import (
     TemplatedPolicies,
 )
 from proconsul.domain.validate import is_uuid
-from proconsul.server.acl.filtering import require
+from proconsul.server.acl_filtering import require
 from proconsul.server.reads import RequestError
 from proconsul.state.acl import Named
 from proconsul.state.acl_queries import AclQueries

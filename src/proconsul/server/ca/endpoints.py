@@ -19,7 +19,7 @@ from proconsul.domain.spiffe import SpiffeServiceId
 from proconsul.net.tls_config import TlsContexts
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.filtering import require
+from proconsul.server.acl_filtering import require
 from proconsul.server.ca.authority import CertificateAuthority
 from proconsul.server.ca.handover import hand_over_forever
 from proconsul.server.ca.primary import sign_with_root

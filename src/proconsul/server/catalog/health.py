@@ -17,7 +17,7 @@ from proconsul.domain.options import QuerySource
 from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.filtering import AclFilter, require, sees_row
+from proconsul.server.acl_filtering import AclFilter, require, sees_row
 from proconsul.server.catalog.central_config import merge_instance, merge_rows
 from proconsul.server.catalog.near import near
 from proconsul.server.context import ServerContext

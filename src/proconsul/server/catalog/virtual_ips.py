@@ -20,7 +20,7 @@ from proconsul.envoy.names import is_valid_sni
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
-from proconsul.server.acl.filtering import AclFilter
+from proconsul.server.acl_filtering import AclFilter
 from proconsul.server.catalog import allocation
 from proconsul.server.config_entries.admission import require_for_entries
 from proconsul.server.context import ServerContext

@@ -22,7 +22,7 @@ from proconsul.domain.config_entries.kinds import (
     SERVICE_DEFAULTS,
 )
 from proconsul.domain.errors import MissingPermissionError, PermissionDeniedError
-from proconsul.server.acl.filtering import require
+from proconsul.server.acl_filtering import require
 from proconsul.server.reads import RequestError
 from proconsul.state.store import Store
 from proconsul.util.gocase import go_lower

@@ -21,7 +21,7 @@ from proconsul.domain.discovery_chain.graph import (
 )
 from proconsul.domain.discovery_chain.types import ChainEntries
 from proconsul.domain.gateways import services_behind
-from proconsul.server.acl.filtering import require
+from proconsul.server.acl_filtering import require
 from proconsul.server.reads import RequestError, refuse
 from proconsul.state.config_graph import affected_chains, permissive_problem
 from proconsul.state.store import Store

@@ -19,7 +19,7 @@ from proconsul.domain.errors import CONNECT_DISABLED
 from proconsul.domain.mesh_requests import DiscoveryChainRequest
 from proconsul.domain.nearest import RANKING
 from proconsul.rpc.table import Call
-from proconsul.server.acl.filtering import AclFilter
+from proconsul.server.acl_filtering import AclFilter
 from proconsul.server.config_entries.admission import require_for_entries
 from proconsul.server.context import ServerContext
 from proconsul.server.query_cache import ScanResult

@@ -29,7 +29,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore, run_steps
-from proconsul.server.acl.filtering import AclFilter, require
+from proconsul.server.acl_filtering import AclFilter, require
 from proconsul.server.config_entries.admission import (
     OF_CHAINS,
     OF_SERVICES,

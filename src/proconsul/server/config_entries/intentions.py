@@ -22,7 +22,7 @@ from proconsul.domain.intention_entries import source_of
 from proconsul.domain.levels import Level
 from proconsul.domain.messages import MessageType
 from proconsul.runtime.workers import compute
-from proconsul.server.acl.filtering import require
+from proconsul.server.acl_filtering import require
 from proconsul.server.config_entries.jwt_providers import require_providers, require_unused
 from proconsul.server.reads import RequestError
 from proconsul.state.errors import StateError

@@ -13,7 +13,7 @@ from proconsul.domain.messages import MessageType
 from proconsul.federation.anti_entropy import FederationStateAntiEntropy, prune_forever
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.filtering import AclFilter
+from proconsul.server.acl_filtering import AclFilter
 from proconsul.server.context import ServerContext
 from proconsul.server.federation_states.port import FederationPort
 from proconsul.server.query_cache import ScanResult

@@ -24,7 +24,7 @@ from proconsul.rpc import methods
 from proconsul.rpc.filters import load_filter
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import FairSemaphore, run_steps
-from proconsul.server.acl.filtering import AclFilter, require
+from proconsul.server.acl_filtering import AclFilter, require
 from proconsul.server.config_entries.intentions import change_source
 from proconsul.server.config_entries.jwt_providers import providers_for
 from proconsul.server.context import ServerContext

@@ -31,7 +31,7 @@ from proconsul.domain.txn import (
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
 from proconsul.runtime.scheduler import run_steps
-from proconsul.server.acl.filtering import AclFilter
+from proconsul.server.acl_filtering import AclFilter
 from proconsul.server.catalog.endpoints import check_node, refuse_surplus_gateway
 from proconsul.server.catalog.registration import prepared_service, refuse_repeated_tags
 from proconsul.server.context import ServerContext

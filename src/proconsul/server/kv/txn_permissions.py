@@ -10,7 +10,7 @@ from __future__ import annotations
 from proconsul.domain import kv
 from proconsul.domain.acl.authorizer import Authorizer
 from proconsul.domain.txn import TxnCheckOp, TxnNodeOp, TxnOp, TxnServiceOp
-from proconsul.server.acl.filtering import require
+from proconsul.server.acl_filtering import require
 from proconsul.server.catalog.write_permissions import CatalogPermissions
 from proconsul.server.reads import RequestError
 from proconsul.state import txn as state

@@ -20,7 +20,7 @@ from proconsul.domain.options import QueryOptions, QuerySource
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call
 from proconsul.runtime.scheduler import run_steps
-from proconsul.server.acl.filtering import AclFilter
+from proconsul.server.acl_filtering import AclFilter
 from proconsul.server.catalog.near import nearest_first
 from proconsul.server.context import ServerContext
 from proconsul.server.queries.selection import node_first, selected

@@ -13,7 +13,7 @@ from proconsul.domain import session as s
 from proconsul.domain.messages import MessageType
 from proconsul.rpc import methods
 from proconsul.rpc.table import Call, Cost, Endpoint
-from proconsul.server.acl.filtering import AclFilter, require
+from proconsul.server.acl_filtering import AclFilter, require
 from proconsul.server.context import ServerContext
 from proconsul.server.reads import RequestError, Scanner, meta, read, select_rows
 from proconsul.server.sessions.timers import SessionTimers

@@ -10,7 +10,7 @@ from enum import Enum, auto
 from typing import Any, NamedTuple
 
 from proconsul.domain.acl.authorizer import Authorizer
-from proconsul.server.acl.filtering import readable_services, sees_service
+from proconsul.server.acl_filtering import readable_services, sees_service
 from proconsul.state.store import Store
 from proconsul.state.watch import QueryResult
 from proconsul.util.steps import Steps, map_rows
