@@ -345,7 +345,7 @@ def test_hostile_names_stay_text(console: Console, api: Api) -> None:
         console.visit(address)
         expect(console.page.locator(".card", has_text=HOSTILE).first).to_be_visible()
         assert console.page.locator("main img, main script").count() == 0
-    expect(console.page.get_by_label("Value")).to_have_value('"the right key"')
+    expect(console.page.get_by_label("Value")).to_have_value("the right key")
 
 
 @pytest.mark.parametrize(

@@ -189,7 +189,7 @@ async def test_discovery_binds_the_issuer_and_reports_its_faults(
             ("/keys", {"keys": [issuer.jwk | {"use": "enc"}]}, "publishes no"),
             ("/keys", {"keys": [issuer.jwk] * 257}, "more than 256"),
             ("/keys", b"HTTP/1.1 200 OK\r\n\r\n<html>", "malformed"),
-            ("/keys", b"HTTP/1.1 302 Found\r\nLocation: /keys\r\n\r\n", "status 302"),
+            ("/keys", b"HTTP/1.1 302 Found\r\nLocation: /keys\r\n\r\n", "10 redirects"),
             (
                 DISCOVERY,
                 {"issuer": issuer.url, "jwks_uri": "file:///etc/passwd"},

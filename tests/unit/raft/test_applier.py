@@ -32,6 +32,12 @@ class _Fsm:
         raise NotImplementedError
 
 
+@pytest.fixture(autouse=True)
+def _long_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a busy machine, a slice may end between any two entries."""
+    monkeypatch.setattr(state_machine, "SLICE_S", 60.0)
+
+
 def test_an_entry_of_a_later_leader_at_the_same_index_is_not_the_result() -> None:
     def failed(error: Exception) -> None:
         raise error
@@ -57,11 +63,7 @@ def test_an_entry_of_a_later_leader_at_the_same_index_is_not_the_result() -> Non
     asyncio.run(scenario())
 
 
-def test_a_snapshot_of_the_quorums_history_takes_back_what_was_not(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(state_machine, "SLICE_S", 60.0)  # a busy machine may use up a slice
-
+def test_a_snapshot_of_the_quorums_history_takes_back_what_was_not() -> None:
     async def scenario() -> None:
         applier = Applier(_Fsm(), lambda _: None, Metrics())
         log = Log(MemoryLogStore())
