@@ -14,6 +14,7 @@ from e2e_support import QUIET_MACHINE
 
 from proconsul.testing.datacenters.spec import AclSpec, DatacenterSpec, Host, Software, WorldSpec
 from proconsul.testing.datacenters.world import World
+from proconsul.testing.trees import in_words_of_1_8
 
 OURS, THEIRS, CURRENT = Software.PROCONSUL, Software.CONSUL, Software.CURRENT_CONSUL
 
@@ -101,6 +102,7 @@ def deployment(
 
 def normal(line: str) -> str:
     """A log line's level, subsystem and text without what differs from one world to the next."""
+    line = in_words_of_1_8(line)
     for pattern, word in _NORMAL:
         line = pattern.sub(word, line)
     return line

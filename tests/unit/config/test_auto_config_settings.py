@@ -49,8 +49,8 @@ def test_nested_blocks_configure_the_login_to_vault() -> None:
 
 def test_other_logins_to_vault_are_refused() -> None:
     settings = {"Address": "https://vault", "RootPKIPath": "a", "IntermediatePKIPath": "b"}
-    with pytest.raises(ProconsulError, match='"kubernetes" is not supported'):
-        parse_vault({**settings, "AuthMethod": {"Type": "kubernetes"}})
+    with pytest.raises(ProconsulError, match='"aws" is not supported'):
+        parse_vault({**settings, "AuthMethod": {"Type": "aws"}})
 
 
 @pytest.mark.parametrize("node", ["_web", "rack/7:web@eu", "büro-1"])
