@@ -9,12 +9,14 @@ import jwt
 import pytest
 from acl_support import MASTER, call, call_json
 from agent_support import until
-from authority_support import Datacenter, run
+from authority_support import Datacenter, made_primary, made_secondary, run
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from login_support import secure_client
 from mesh_ca_support import accepted
+from msgspec.structs import replace
 from vault_support import Vault
 
+from proconsul.domain.connect import CAConfiguration
 from proconsul.domain.vault_config import parse_vault
 from proconsul.pki.mesh_keys import generate
 
@@ -67,6 +69,26 @@ def test_the_root_moves_to_vault_and_back(tmp_path: Path) -> None:
         vault.call("sys/leases/revoke-prefix/auth/root-dc1", sync=True)
         assert accepted(until(lambda: call_json(agent, "GET", f"{LEAF}late")), root())
         rotate("consul", {})
+
+
+def test_the_same_settings_write_nothing_unless_vault_has_another_root(tmp_path: Path) -> None:
+    """Consul #12298. Each write of the roots wakes all agents."""
+
+    async def test(vault: Vault) -> None:
+        dc1 = await made_primary()
+        for datacenter in (await made_secondary(dc1), dc1):
+            settings = vault.ca_config("root", datacenter.datacenter)
+            config, authority = CAConfiguration(provider="vault", config=settings), datacenter.ca
+            await authority.update_configuration(config)
+            stored, root = authority.config, authority.active_root()
+            await authority.update_configuration(config)
+            assert (authority.config, authority.active_root()) == (stored, root)
+        vault.call("sys/mounts/root", "DELETE")
+        await dc1.ca.update_configuration(replace(config, force_without_cross_signing=True))
+        assert dc1.ca.active_root().id != root.id
+
+    with Vault(tmp_path / "vault").running() as running:
+        run(test(running))
 
 
 def test_a_standby_redirects_to_the_active_node(tmp_path: Path) -> None:

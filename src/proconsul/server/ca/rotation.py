@@ -41,7 +41,7 @@ async def reconfigure(authority: CertificateAuthority, given: ca.CAConfiguration
     # the ID of the cluster never changes
     config = replace(given, cluster_id=old.cluster_id, state=_test_state(given) or old.state)
     # With the same settings, Vault may have another root by now.
-    if config.provider == old.provider != VAULT and config.config == old.config:
+    if config.provider != VAULT and _is_same(config, old):
         return
     _known_provider(config.provider)
     try:
@@ -65,9 +65,14 @@ async def reconfigure(authority: CertificateAuthority, given: ca.CAConfiguration
     # a secondary does not use this key, but a primary restored from this state will
     if settings.private_key:
         await asyncio.to_thread(_check_key, settings.private_key)
-    await authority.set_config(config)
-    log.info("Secondary CA provider config updated")
+    if not _is_same(config, old):
+        await authority.set_config(config)
+        log.info("Secondary CA provider config updated")
     authority.reconfigured.fire()
+
+
+def _is_same(config: ca.CAConfiguration, old: ca.CAConfiguration) -> bool:
+    return (config.provider, config.config) == (old.provider, old.config)
 
 
 def _test_state(given: ca.CAConfiguration) -> dict[str, str]:
@@ -119,6 +124,8 @@ async def _change(
         active = connect.active_root().value
         if active is not None and root.id != active.id:
             await _rotate(authority, config, root, old)
+        elif _is_same(config, old):
+            await authority.activate(new)
         elif uses_vault or active is None:
             await authority.activate(new, replace(config, modify_index=old.modify_index))
         else:
