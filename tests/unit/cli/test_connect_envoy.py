@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.server
 import json
+import re
 import threading
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -233,6 +234,15 @@ def test_the_tags_of_consul_1_8_can_be_omitted(capsys: pytest.CaptureFixture[str
     names = {tag["tag_name"] for tag in bootstrap_of(capsys, *flags)["stats_config"]["stats_tags"]}
     assert "consul.destination.service" in names
     assert "consul.service" not in names
+
+
+def test_direct_calls_have_the_tags_of_their_service(capsys: pytest.CaptureFixture[str]) -> None:
+    """Consul #17888."""
+    bootstrap = bootstrap_of(capsys, "-proxy-id=p", "-no-central-config", "-grpc-addr=:1")
+    tags = {tag["tag_name"]: tag.get("regex") for tag in bootstrap["stats_config"]["stats_tags"]}
+    name = "cluster.passthrough~db.default.dc1.internal.t.consul.upstream_cx_total"
+    for part, value in (("service", "db"), ("target", "db.default.dc1"), ("custom_hash", "")):
+        assert re.findall(tags[f"consul.destination.{part}"], name)[0][1] == value
 
 
 def test_agent_that_refuses(agent: Agent, capsys: pytest.CaptureFixture[str]) -> None:

@@ -129,10 +129,10 @@ def _extracted_tags(bootstrap: Bootstrap) -> Iterator[dict[str, str]]:
     patterns["target"] = f"({_TARGET}){_DOMAIN}".format(*plain)
     patterns["full_target"] = f"({_TARGET}{_DOMAIN})".format(*plain)
     for part, pattern in patterns.items():
-        regex = rf"^cluster\.({pattern}\.consul\.)"
+        regex = rf"^cluster\.(?:passthrough~)?({pattern}\.consul\.)"
         yield {"tag_name": f"consul.destination.{part}", "regex": regex}
         if bootstrap.has_deprecated_tags:
-            yield {"tag_name": f"consul.{part}", "regex": regex}
+            yield {"tag_name": f"consul.{part}", "regex": rf"^cluster\.({pattern}\.consul\.)"}
     for place, part in enumerate(_UPSTREAM_PARTS):
         pattern = _UPSTREAM.format(*plain[:place], "([^.]+)", *plain[place + 1 :])
         yield {"tag_name": f"consul.upstream.{part}", "regex": f"^(?:tcp|http){pattern}"}
