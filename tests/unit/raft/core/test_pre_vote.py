@@ -293,6 +293,18 @@ def test_a_vote_already_given_does_not_count() -> None:
     assert _respond(raft, RequestPreVoteRequest(TERM + 1, b"c:1", b"c", 2, TERM), 5.0).granted
 
 
+@pytest.mark.parametrize(
+    ("last_index", "now", "granted"), [(3, 5.0, True), (1, 5.0, False), (3, 0.0, False)]
+)
+def test_an_unknown_candidate_needs_a_recent_log_and_a_silent_leader(
+    last_index: int, now: float, granted: bool
+) -> None:
+    """Consul #12844 refuses all of them."""
+    raft = _server()
+    raft.request(1, RequestVoteRequest(TERM + 1, b"z:1", last_index, TERM), now)
+    assert (raft.state.hard.candidate == b"z:1") is granted
+
+
 def _asked_by_unelectable(raft: Raft, now: float) -> list[object]:
     raft.request(1, RequestPreVoteRequest(50, b"c:1", b"c", 9, 9), now, electable=False)
     raft.request(
