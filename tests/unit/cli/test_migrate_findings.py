@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import ssl
 from pathlib import Path
 from typing import Any
@@ -11,6 +12,8 @@ import pytest
 import uvloop
 from issuer_support import Issuer
 
+from proconsul.cli.client import Client
+from proconsul.cli.main import main
 from proconsul.cli.migrate.differences import check_differences
 from proconsul.cli.migrate.findings import Findings, Member
 from proconsul.cli.migrate.handshakes import check_handshakes
@@ -130,3 +133,24 @@ def test_differences_name_the_objects_that_they_affect() -> None:
     assert found["A route with"] == ["service-router/web"]
     assert found["The web interface"] == ["setting ui_config.enabled"]
     assert "binding rule r" in str(findings.obstacles)
+
+
+@pytest.mark.parametrize(
+    ("has_mesh", "setting", "warns"),
+    [(False, "", True), (False, "enabled = false", False), (True, "", False)],
+)
+def test_an_agent_that_would_turn_the_mesh_on_gets_a_warning(
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    has_mesh: bool,
+    setting: str,
+    warns: bool,
+) -> None:
+    agent = {
+        "Config": {"Datacenter": "dc1", "NodeName": "a", "Server": False},
+        "DebugConfig": {"DataDir": "", "BindAddr": "127.0.0.1", "ConnectEnabled": has_mesh},
+        "Stats": {},
+    }
+    monkeypatch.setattr(Client, "get", lambda *_: agent)
+    main(["migrate", "check", "-agent-only", "-format=json", "--", f"-hcl=connect {{ {setting} }}"])
+    assert ("connect.enabled" in str(json.loads(capsys.readouterr().out)["Warnings"])) == warns

@@ -32,6 +32,11 @@ def check_agent(
     if not agent or (config := findings.config) is None:
         return
     name = agent["Config"]["NodeName"]
+    if config.connect.enabled and not agent["DebugConfig"]["ConnectEnabled"]:
+        findings.warnings.append(
+            f"{name} runs without the mesh and would turn it on, because connect.enabled is true by"
+            " default, as since Consul 1.14: to keep it off, set it to false in every datacenter"
+        )
     if not belongs_to(config, agent):
         findings.unchecked.append(
             f"{config.data_dir} is not the data directory of {name}, or may not be read: run this on"

@@ -27,6 +27,8 @@ Clients also send a secret in place of an accessor, and escape or forget the `?`
 _SECRET_NAME = re.compile(r"token|secret|password", re.IGNORECASE)
 """Parameters that Consul does not know count, too: `?Token=` is a common mistake."""
 _LONG_DATACENTER = re.compile(rf"(?<=[?&;]dc=)[^&;]{{{SECRET_CHARS_MIN},}}", re.IGNORECASE)
+_USERINFO = re.compile(r"^([^/?]*://)[^/?]*@")
+"""The user and password of a target in absolute form."""
 _SPACE = re.compile(r"[ \t\n\r]")
 SECRETS_MAX = 8
 """Each secret is searched for in the whole line. A URL with more of them is not shown at all."""
@@ -76,6 +78,7 @@ def shown_url(target: bytes, secrets: Set[str] = frozenset()) -> str:
     if len(target) > URL_BYTES_MAX:
         return HIDDEN
     url, _, _ = target.partition(b"#")[0].decode("latin-1").partition(" ")
+    url = _USERINFO.sub(rf"\1{HIDDEN}@", url)
     path, mark, query = _LONG_DATACENTER.sub(HIDDEN, url).partition("?")
     found, path = set(secrets), _shown_path(path)
     if _SECRET_NAME.search(unquote_plus(query)) is None:

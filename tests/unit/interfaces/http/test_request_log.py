@@ -39,6 +39,8 @@ def test_line_is_consuls() -> None:
         (b"/v1/acl/destroy/s3cret?token=s3cret&x=1", "/v1/acl/destroy/<hidden>?token=<hidden>&x=1"),
         (b"/v1/acl/info/s3cret/more", "/v1/acl/info/<hidden>"),
         (b"http://h/v1/acl/destroy/s3cret", "http://h/v1/acl/destroy/<hidden>"),
+        (b"HTTP://me:s3@cret@h/v1/kv/a@b", "HTTP://<hidden>@h/v1/kv/a@b"),
+        (b"/v1/kv/http://a@b", "/v1/kv/http://a@b"),
         (b"/v1/acl/%63lone/s3cret?x=1", "<hidden>?x=1"),
         (b"/v1/x?a=1?token=s3cret", "/v1/x?a=<hidden>"),
         (b"/v1/x?tag=token&x=1", "/v1/x?tag=token&x=1"),

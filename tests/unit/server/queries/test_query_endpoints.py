@@ -127,6 +127,13 @@ def test_limits_and_shuffling(server: QueryServerInMemory) -> None:
     assert (answer.datacenter, answer.failovers, answer.known_leader) == ("dc1", 0, True)
 
 
+def test_the_node_of_near_comes_first_in_any_case(server: QueryServerInMemory) -> None:
+    """No node has a coordinate, so only the name can put it before the shuffled others."""
+    server.create(name="x", service=q.ServiceQuery(service="ok-web", near="OK-2"))
+    here = o.QuerySource(datacenter="dc1", node="ok-3")
+    assert {nodes(server.execute("x", agent=here))[0] for _ in range(20)} == {"ok-2"}
+
+
 def test_instances_near_a_node_come_first(server: QueryServerInMemory) -> None:
     for number, place in ((1, 3.0), (2, 1.0), (3, 2.0), (4, 0.0)):
         coord = co.Coordinate([place], 0.1, 0.0, 0.001)
