@@ -22,9 +22,16 @@ def _txn(kind: str, verb: str, **fields: Any) -> tuple[str, list[Any]]:
 
 TAKEN = {"ID": "db-9", "Service": "web"}
 OF_WEB = {**CHECK, "ServiceID": "web-1", "ServiceName": "web"}
+PROXY = {
+    "Service": "web",
+    "Kind": "connect-proxy",
+    "Port": 1,
+    "Proxy": {"DestinationServiceName": "db"},
+}
 ATTEMPTS: tuple[tuple[str, Any], ...] = (
     _txn("Service", "delete", Node="far", Service=TAKEN),
     _txn("Service", "set", Node="far", Service=TAKEN),
+    _txn("Service", "set", Node="far", Service=PROXY),
     _txn("Service", "set", Node="FAR", Service={**TAKEN, "ID": "DB-9"}),
     _txn("Check", "delete", Check=OF_WEB),
     _txn("Check", "set", Check=OF_WEB),

@@ -207,6 +207,10 @@ def test_what_a_server_of_consul_cannot_store_is_refused(
     until(lambda: len(leader.get("/v1/operator/raft/configuration")["Servers"]) == 2)
     body = FAR | {"Service": {"Service": "web", "Ports": PORTS}}
     assert b"cannot store Service.Ports" in leader.request("PUT", "/v1/catalog/register", body)[2]
+    proxy = {"DestinationServiceName": "web", "Mode": "transparent"}
+    sidecar = {"Service": "sidecar", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy}
+    operation = {"Service": {"Verb": "set", "Node": "ours", "Service": sidecar}}
+    assert b"cannot store" in leader.request("PUT", "/v1/txn", [operation])[2]
     leader.put("/v1/catalog/register", FAR | {"Service": {"Service": "web", "Ports": []}})
     snapshot = agent.request("GET", "/v1/snapshot")[2]
     assert b"the snapshot has Ports" in leader.request("PUT", "/v1/snapshot", snapshot)[2]

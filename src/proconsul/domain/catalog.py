@@ -250,7 +250,7 @@ def _same_types(mine: object, theirs: object) -> bool:
 class NodeService(GoStruct, frozen=True, gc=False):
     """A service instance, as an agent or a client of the catalog registers it."""
 
-    kind: Annotated[str, Tag.OMIT_EMPTY | Tag.NO_TXN] = ""
+    kind: Annotated[str, Tag.OMIT_EMPTY] = ""
     id: str = ""
     service: Annotated[str, Tag.NO_CONFIG] = ""
     """Definitions call it `name`."""
@@ -264,7 +264,7 @@ class NodeService(GoStruct, frozen=True, gc=False):
     enable_tag_override: bool = False
     socket_path: Annotated[str | UnsetType, _LATER] = UNSET
     locality: Annotated[Locality | UnsetType | None, _LATER | Tag.SIDECAR_INHERITS] = UNSET
-    proxy: Annotated[ConnectProxyConfig, Tag.NO_TXN] = ConnectProxyConfig()
+    proxy: ConnectProxyConfig = ConnectProxyConfig()
     connect: Annotated[ServiceConnect, Tag.NO_TXN] = ServiceConnect()
     locally_registered_as_sidecar: Annotated[
         bool, Tag.NO_JSON | Tag.NO_CONFIG | Tag.NO_FILTER | Tag.NO_COMPARE | Tag.NO_TXN

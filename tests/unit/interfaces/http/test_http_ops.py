@@ -226,7 +226,7 @@ def test_reads_spare_the_log_and_writes_do_not() -> None:
     key, node, service, check = request.ops
     assert (key.kv.dir_ent.value, key.kv.dir_ent.modify_index) == (b"hi", 4)
     assert node.node.node.datacenter == "dc1", "of the agent, as in Consul"
-    assert service.service.service.kind == "", "passed over, as in Consul"
+    assert service.service.service.kind == "x"
     assert check.check.check.definition.interval_ns == 10_000_000_000
 
 

@@ -54,3 +54,17 @@ def test_a_transaction_keeps_tagged_addresses_and_the_type_of_a_check() -> None:
         assert (row["Service"]["TaggedAddresses"], row["Checks"][0]["Type"]) == (tagged, "http")
 
     asyncio.run(run())
+
+
+def test_a_transaction_registers_a_proxy() -> None:
+    """Consul 1.16 does so, too. 1.8 stored an ordinary service instead."""
+
+    async def run() -> None:
+        http, proxy = HttpInMemory(), {"DestinationServiceName": "web"}
+        service = {"Service": "sidecar", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy}
+        await http.write("/v1/catalog/register", NODE)
+        await http.write("/v1/txn", [{"Service": {"Verb": "set", "Node": "n", "Service": service}}])
+        (row,) = json.loads((await http.ask("/v1/health/connect/web")).body)
+        assert row["Service"]["ID"] == "sidecar"
+
+    asyncio.run(run())
