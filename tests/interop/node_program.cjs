@@ -28,7 +28,7 @@ const steps = {
     assert.deepEqual(await consul.kv.keys("app/"), ["app/a b", "app/c"]);
     assert.equal((await consul.kv.get({ key: "app/", recurse: true })).length, 2);
     await consul.kv.del({ key: "app/", recurse: true });
-    await assert.rejects(consul.kv.set("other", "1"), /permission denied/i);
+    await assert.rejects(consul.kv.set("other", "1"), { statusCode: 403 });
   },
   async watch() {
     const watch = consul.watch({ method: consul.kv.get, options: { key: "app/watched" } });

@@ -11,6 +11,8 @@ import pytest
 from agent_support import OURS, THEIRS, Agents, needs_consul, until
 from dns_support import DnsQuery, exchange, plain
 
+from proconsul.testing.trees import in_words_of_1_8
+
 pytestmark = needs_consul
 MASTER = "6bd2d3c0-6b7f-4c2e-b2a6-b9c8b8b9b900"
 SOME = "6bd2d3c0-6b7f-4c2e-b2a6-b9c8b8b9b901"
@@ -110,6 +112,8 @@ def test_permissions_for_queries_are_those_of_consul(pair: list[Any]) -> None:
                 _seen(agent.request(method, _as(path.format(id=known[name]), token), body))
                 for agent, known in zip(pair, ids, strict=True)
             ]
+            if seen[0][0] == 403:
+                seen[0] = 403, in_words_of_1_8(seen[0][1].decode()).encode()
             if seen[0] != seen[1]:
                 different.append((token, name, method, path, *seen))
     assert not different, "\n".join(map(str, different))
